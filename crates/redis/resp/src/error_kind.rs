@@ -31,7 +31,7 @@ pub enum ErrorKind {
     Io,
     /// The server is loading its data, or building a search index.
     Loading,
-    /// A replica has lost its primary.
+    /// A replica has lost its primary, or a node of a replicated server has no leader.
     MasterDown,
     /// The server cannot persist writes, usually because its disk is full.
     DiskFull,

@@ -281,7 +281,8 @@ impl Started {
 
 /// Installs the signal handler. SIGINT and SIGTERM trigger a graceful shutdown, or an immediate
 /// exit if the server is still starting or the signal is repeated. Exiting immediately is safe
-/// because acknowledged writes are already on disk.
+/// because acknowledged writes are already in the log. Once a standalone server serves clients, a
+/// signal waits for startup to finish, so that the final save and backup are not skipped.
 #[expect(clippy::disallowed_methods, reason = "the time between signals is no part of the store")]
 fn watch_signals() -> io::Result<Arc<Started>> {
     let started = Arc::<Started>::default();
