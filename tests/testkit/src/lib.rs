@@ -10,7 +10,7 @@
 //!
 //! let server = TestServer::new().set("durability", "os").start();
 //! server.client().call(&[b"SET", b"key", b"value", b"PX", b"1"]);
-//! eventually("the key expires", || server.client().info("expired_keys") == "1");
+//! eventually("the key expires", || server.client().info_field("expired_keys") == "1");
 //! ```
 //!
 //! [`TestCluster`] starts several nodes, [`golden`] runs scripts of commands and compares their

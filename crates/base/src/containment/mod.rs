@@ -9,8 +9,8 @@
 //! duration of the call.
 //!
 //! ```text
-//!  request ─▶ contain ─▶ command, query, index, Lua ─▶ uncontained ─▶ store, write path, Raft
-//!  the process ends  │   `Err(Panicked)`                           │  the process ends
+//!  request ─▶ contain_panic ─▶ command, query, index, Lua ─▶ without_containment ─▶ store, write path, Raft
+//!  the process exits    │   `Err(Panicked)`                                │  the process exits
 //! ```
 //!
 //! # Invariants
@@ -35,8 +35,8 @@ pub use self::reports::{PanicReport, contained_panic_count};
 #[error("ERR internal error: the request met a bug, and was undone; see the server's log")]
 pub struct Panicked;
 
-/// The source paths of the code whose state all clients share. Its simple getters need no
-/// [`without_containment`].
+/// Source paths of the code whose state is shared by all clients. A panic there is always fatal, so
+/// its simple getters can be called without [`without_containment`].
 const STORE: &[&str] = &[
     "crates/engine/",
     "crates/redis/write-path/",

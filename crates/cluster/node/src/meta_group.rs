@@ -7,7 +7,7 @@
 //!
 //! ```text
 //!  change ─▶ entry of the meta group ─▶ applied ─▶ follow_topology ─┐
-//!  heartbeats of other nodes ───────────────────────────────────────┴─▶ note_topology ─▶ views, for clients
+//!  heartbeats of other nodes ───────────────────────────────────────┴─▶ install_topology ─▶ views, for clients
 //! ```
 
 use std::sync::Arc;

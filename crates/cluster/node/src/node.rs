@@ -4,10 +4,10 @@
 //! operator, depending on how it was started:
 //!
 //! ```text
-//!  no identity file ── Start::Found ──▶ founding ─┐
-//!                   ── Start::Join ───▶ joining ──┼──▶ member: groups, heartbeats, reconciler … until it stops
-//!                   ── Start::Listed ─▶ joining, or founding after CLUSTER INIT
-//!                   ── Start::Resume ─▶ waits for CLUSTER MEET
+//!  no identity file ── StartupMode::Found ──▶ founding ─┐
+//!                   ── StartupMode::Join ───▶ joining ──┼──▶ member: groups, heartbeats, reconciler … until it stops
+//!                   ── StartupMode::Listed ─▶ joining, or founding after CLUSTER INIT
+//!                   ── StartupMode::Resume ─▶ waits for CLUSTER MEET
 //! ```
 //!
 //! The work that a node does once it is a member starts in `member/mod.rs`.

@@ -1,7 +1,7 @@
 //! Replicates entries and snapshots to followers and processes their responses.
 //!
 //! ```text
-//!  raft-rs: what is next ─▶ Delivery ─▶ the caller reads entries ─▶ request ─▶ answer ─▶ raft-rs
+//!  raft-rs: what is next ─▶ ReplicationTask ─▶ the caller reads entries ─▶ request ─▶ answer ─▶ raft-rs
 //! ```
 //!
 //! On its own, raft-rs would resend a probe after every heartbeat. Because an entry can be as large

@@ -53,7 +53,7 @@ impl Follower {
         self.seen_at = Some(now);
     }
 
-    /// Records that the follower accepted an idle [renewal](crate::Renewal). Unlike a heartbeat
+    /// Records that the follower accepted an idle [renewal](crate::LeaseRenewal). Unlike a heartbeat
     /// response, this does not confirm pending reads.
     pub fn record_renewal(&mut self, sent: Time, seen: Time, lease: Duration) {
         if sent >= self.added_at && Some(sent) > self.promised_at {

@@ -1,7 +1,7 @@
 //! Compact state for a Raft member whose only remaining work is to keep the leader's lease alive.
 //!
 //! ```text
-//!  Raft ── all entries applied and acknowledged ──▶ Idle ── any other input, or silence ──▶ Raft
+//!  Raft ── all entries applied and acknowledged ──▶ IdleMember ── any other input, or silence ──▶ Raft
 //! ```
 //!
 //! In an idle group, every heartbeat is identical and only updates a few timestamps. An [`IdleMember`]

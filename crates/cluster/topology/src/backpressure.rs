@@ -1,10 +1,12 @@
-//! Backpressure: the pace of writes that keeps the backlog of a majority short.
+//! Paces writes so that the apply backlog of a majority stays short.
 //!
-//! At the target, writes go as fast as the followers apply them. Above it they go at no less than
-//! half of that speed. So they also continue when a follower with a long backlog becomes needed.
+//! When the backlog is at its target, writes are admitted as fast as the followers apply them.
+//! Above the target, they slow down to no less than half that rate, so that they continue even when
+//! a follower with a long backlog becomes necessary for the quorum.
 //!
-//! While a node waits to stop, the majority is one without it. Writes then also take at most half of
-//! what that majority can receive. Otherwise it would never catch up under a lasting load.
+//! While a node is waiting to shut down, the majority is computed without it, and writes are also
+//! limited to half of the bandwidth that this majority can receive. Otherwise, it would never catch
+//! up under sustained load.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -35,7 +37,7 @@ impl Backpressure {
         ((self.target / 2).div_duration_f64(self.effect_time) as usize).max(MIN_BATCH)
     }
 
-    /// The same in bytes.
+    /// Returns the size in bytes at which a batch stops accepting commands.
     pub fn max_batch_bytes(self) -> u64 {
         self.rate.map_or(u64::MAX, |rate| rate.get().div_ceil(8))
     }

@@ -1,22 +1,29 @@
-//! The cluster as pure data: which slot belongs to which shard, which nodes have a replica of it, and
-//! the next step towards the wanted placement.
+//! Models the cluster as pure data: which shard owns each slot, which nodes hold its replicas, and
+//! what the next step toward the desired placement is.
+//!
+//! A key hashes to a slot, each slot belongs to a shard, and each shard is replicated by its own
+//! Raft group. An additional Raft group, the *meta group*, replicates the topology that records
+//! these assignments. Placement derives the desired replicas from the topology, and the reconciler
+//! compares them with the observed state and returns one step at a time. When a node joins, for
+//! example, the steps copy some shards to it as a learner and then promote it to a voter.
 //!
 //! ```text
 //!  key ─▶ slot ─▶ shard ─▶ its Raft group ─▶ voters on nodes            one read, one write
 //!
-//!            ┌───────────── Topology ◀── the meta group's log ◀── Change ◀───┐
-//!            │                 │                                             │
-//!            ▼                 ▼                                             │
-//!        placement ─▶ wanted   redis_view ─▶ CLUSTER SLOTS, NODES …          │
-//!            │                                                               │
-//!            ▼                                                               │
-//!   Observed ─▶ reconcile ─▶ Step ─┬─ Log(Change) ───────────────────────────┘
-//!                                  └─ AddLearner, ChangeVoters, TransferLeader … ─▶ a shard's group
+//!            ┌───────────── Topology ◀── the meta group's log ◀── TopologyChange ◀─┐
+//!            │                 │                                                   │
+//!            ▼                 ▼                                                   │
+//!        placement ─▶ wanted   redis_view ─▶ CLUSTER SLOTS, NODES …                │
+//!            │                                                                     │
+//!            ▼                                                                     │
+//!   ObservedCluster ─▶ reconcile ─▶ ReconcileStep ─┬─ Log(TopologyChange) ─────────┘
+//!                                                  └─ AddLearner, ChangeVoters … ─▶ a shard's group
 //! ```
 //!
-//! The crate uses no disk, clock, network or random numbers: all functions are pure. Every node comes
-//! to the same decision from the same topology, and tests simulate years of a cluster in seconds. The
-//! caller (`node`) logs the changes, executes the steps and observes the nodes.
+//! All functions are pure: the crate uses no disk, clock, network or randomness. Every node
+//! therefore reaches the same decision from the same topology, and tests can simulate years of
+//! cluster operation in seconds. The caller is responsible for logging changes, executing steps and
+//! observing the nodes.
 //!
 //! ```
 //! use aryavarth_topology::{
@@ -31,35 +38,35 @@
 //!     zone: None,
 //! };
 //! let topology =
-//!     Topology::found(ClusterId(7), Sharding::DEFAULT, ReplicationFactor::Three, first);
+//!     Topology::bootstrap(ClusterId(7), Sharding::DEFAULT, ReplicationFactor::Three, first);
 //!
 //! let Route::Shard(shard, _) = topology.shards().route([&b"user:1"[..]]) else { unreachable!() };
 //! assert!(topology.replicas(shard).unwrap().voters.contains(&NodeId(1)));
 //! # Ok::<(), aryavarth_topology::Error>(())
 //! ```
 //!
-//! Begin with `topology/mod.rs` (the data) and `reconcile/mod.rs` (the next step).
+//! Start reading at `topology/mod.rs` for the data model and `reconcile/mod.rs` for the reconciler.
 //!
 //! | path | content |
 //! |---|---|
-//! | `slot.rs`, `shards.rs`, `shard_map.rs` | from a key to its slot and shard |
+//! | `slot.rs`, `shards.rs`, `shard_map.rs` | mapping keys to slots and shards |
 //! | `slot_owners.rs` | the table in which all threads of a node look up the shard of a slot |
 //! | `backpressure.rs`, `chain.rs` | values that a write queue exchanges with its Raft group |
-//! | `node.rs` | nodes: id, addresses, state, zone |
+//! | `node.rs` | node ids, addresses, states and zones |
 //! | `topology/` | [`Topology`], and the changes that the meta group logs |
-//! | `placement/` | on which nodes replicas and leaders should be |
-//! | `reconcile/` | the next step: move a replica, transfer a leadership, split a shard, remove a node |
+//! | `placement/` | the desired placement of replicas and leaders |
+//! | `reconcile/` | choosing the next step: move a replica, transfer leadership, split a shard, remove a node |
 //! | `usage/` | the measured size and load of shards |
-//! | `redis_view.rs` | answers of `CLUSTER SLOTS`, `SHARDS`, `NODES` and `INFO` |
-//! | `encoding/` | the topology as bytes |
-//! | [`status`] | the answer of `CLUSTER STATUS` |
+//! | `redis_view.rs` | replies to `CLUSTER SLOTS`, `SHARDS`, `NODES` and `INFO` |
+//! | `encoding/` | the binary encoding of the topology |
+//! | [`status`] | the reply to `CLUSTER STATUS` |
 //! | `diagnosis.rs` | the reasons why one node cannot connect to another |
 //! | [`shared`] | cluster-wide settings and users |
-//! | [`effects`], [`sealed`] | batches of writes as bytes, between nodes and for `import` |
-//! | [`reserved`] | keys that belong to the nodes, not to clients |
+//! | [`effects`], [`sealed`] | the encoding of write batches, used between nodes and by `import` |
+//! | [`reserved`] | internal keys that are hidden from clients |
 //! | `database.rs` | the databases of `SELECT`, and their keyspaces |
 //! | `position.rs` | positions in a change stream |
-//! | `version.rs` | the cluster version, which decides when new features are used |
+//! | `version.rs` | the cluster version, which gates new features |
 
 #![allow(missing_docs, reason = "an internal crate: only what its names do not say is documented")]
 

@@ -84,7 +84,7 @@ impl Slots {
         *self.lock()
     }
 
-    /// Whether a shard exists.
+    /// Returns whether `shard` is known to exist.
     pub fn is_open(&self, shard: ShardId) -> bool {
         self.map().is_some_and(|map| map.has_shard(shard))
     }

@@ -9,8 +9,8 @@ use loom::sync::atomic::{AtomicU64, Ordering};
 use loom::thread;
 
 use super::hash::{KeyHash, TableNumber, Tag};
-use super::sizing::{Sizing, capacity};
-use super::table::{Counts, Table};
+use super::sizing::{TableSizeSeries, capacity};
+use super::table::{Table, TableOccupancy};
 use super::{Entry, EntryChange, Index, bucket};
 use crate::ids::Location;
 use crate::reclaim::{Guard, pin};
@@ -30,16 +30,16 @@ const D: u64 = 4;
 /// The writing side of a table that another thread reads concurrently.
 struct Writer {
     table: Arc<Table>,
-    counts: Counts,
-    sizing: Sizing,
+    counts: TableOccupancy,
+    sizing: TableSizeSeries,
     guard: Guard,
 }
 
 impl Writer {
     fn of(entries: &[Entry]) -> Writer {
-        let sizing = Sizing::of(TableNumber::all().next().expect("there is a first table"));
+        let sizing = TableSizeSeries::of(TableNumber::all().next().expect("there is a first table"));
         let table = Arc::new(Table::new());
-        let counts = Counts::default();
+        let counts = TableOccupancy::default();
         let mut writer = Writer { table, counts, sizing, guard: pin() };
         entries.iter().for_each(|entry| writer.insert(*entry));
         writer
@@ -270,7 +270,7 @@ fn changes_made_together_are_seen_together() {
         &[(A, 10), (B, 20)],
         |index| {
             let changes = vec![change(A, Some(10), Some(11)), change(B, Some(20), Some(21))];
-            index.writer().change_together(changes);
+            index.writer().change_atomically(changes);
         },
         |index| {
             let first = found(index, A).expect("A exists all the time");
@@ -288,7 +288,7 @@ fn a_key_goes_when_another_comes() {
         &[(A, 10)],
         |index| {
             let changes = vec![change(B, None, Some(20)), change(A, Some(10), None)];
-            index.writer().change_together(changes);
+            index.writer().change_atomically(changes);
         },
         |index| {
             if found(index, B).is_some() {
@@ -307,7 +307,7 @@ fn the_number_of_keys_changes_with_the_keys() {
         &[],
         |index| {
             let changes = vec![change(A, None, Some(10)), change(B, None, Some(20))];
-            index.writer().change_together(changes);
+            index.writer().change_atomically(changes);
         },
         |index| match index.len() {
             0 => {}
@@ -326,7 +326,7 @@ fn reads_do_not_go_back_from_one_change_to_the_one_before() {
                 let to = |from: u64| (Some(from + next - 1), Some(from + next));
                 let (a, new_a) = to(10);
                 let (b, new_b) = to(20);
-                index.writer().change_together(vec![change(A, a, new_a), change(B, b, new_b)]);
+                index.writer().change_atomically(vec![change(A, a, new_a), change(B, b, new_b)]);
             }
         },
         |index| {
@@ -362,7 +362,7 @@ fn a_location_that_is_used_again_is_not_hidden() {
             }
         });
         let changes = vec![change(A, Some(10), None), change(B, Some(20), Some(21))];
-        index.writer().change_together(changes);
+        index.writer().change_atomically(changes);
         owner.store(LASTING, Ordering::Relaxed);
         assert!(index.writer().replace(key(A), location(30), location(10)));
         reading.join().expect("the reader found what it should");

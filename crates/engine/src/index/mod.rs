@@ -432,7 +432,7 @@ pub fn change_indexes_atomically(indexes: &mut [(&mut IndexWriter<'_>, Vec<Entry
     change_with_gate(&VisibilityGate::default(), indexes);
 }
 
-/// Applies changes like [`change_together`] and opens `gate`, so that they become visible
+/// Applies changes like [`change_indexes_atomically`] and opens `gate`, so that they become visible
 /// atomically with everything else that the gate controls.
 ///
 /// # Panics

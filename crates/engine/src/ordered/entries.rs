@@ -7,10 +7,10 @@
 //!
 //! ```text
 //!  prefix "user:0", tags "012" "013" "047"     the keys start with "user:0012", "user:0013", …
-//!     │ a key without the prefix comes: shorten, without reading
+//!     │ a key without the prefix comes: shorten_prefix, without reading
 //!     ▼
 //!  prefix "user:", tags "001" "001" "004"      two entries tie: a search for them reads records
-//!     │ after a split, if entries tie or soon will: refine, which reads each key once
+//!     │ after a split, if entries tie or soon will: extend_prefix, which reads each key once
 //!     ▼
 //!  prefix "user:001", tags "2…" "3…"
 //! ```

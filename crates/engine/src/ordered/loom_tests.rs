@@ -13,7 +13,7 @@ use super::*;
 /// A stand-in for the log that derives each one-byte key from its location.
 struct NoLog;
 
-impl Records for NoLog {
+impl KeySource for NoLog {
     type Error = Infallible;
 
     fn with_key<T>(&self, at: Location, read: impl Fn(&[u8]) -> T) -> Result<T, Infallible> {
@@ -30,7 +30,7 @@ fn insert(batch: &mut Batch<'_>, key: u8, version: u64) {
     let Ok(_) = batch.insert(&[key], location(key, version), &NoLog);
 }
 
-fn find(view: &View<'_>, key: u8) -> Option<u64> {
+fn find(view: &TreeView<'_>, key: u8) -> Option<u64> {
     let Ok(found) = view.find(&[key], &NoLog);
     found.map(|found| found.bits() - u64::from(key) * 10)
 }

@@ -13,7 +13,7 @@
 //!  Syncer           lock 2: syncs and seals the log
 //!  LogEnd           lock 3: the appender
 //!  Replicas         lock 4: the tables of the replicated logs
-//!  Contents         segments and indexes: all that reads need
+//!  StoreContents    segments and indexes: all that reads need
 //! ```
 //!
 //! Each component holds references to the lower components that it uses, and knows nothing about

@@ -5,7 +5,7 @@
 //! keys taken from the damaged record or from another replica.
 //!
 //! ```text
-//!  any read ─▶ place ─ examine ─▶ no index refers to it: unused
+//!  read ─▶ location ─ diagnose ─▶ no index refers to it: unused
 //!                              ─▶ hashed:  the index has bits of the key's hash ─┐ candidates: the remains of the
 //!                              ─▶ ordered: the key is between two intact ones ───┴ record, the keys of another store
 //! ```

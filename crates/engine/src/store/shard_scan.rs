@@ -4,7 +4,7 @@
 //! ```text
 //!  sealed     sealed     being written         written by compaction
 //!  [██████]   [██████]   [███│  ]              [████│██│ ]
-//!   all records           │                         │  └ and records that are moved there meanwhile
+//!   all records           │                         │  └ and records moved there during the scan
 //!                         └ up to its end           └ all records
 //!                           when the scan began
 //! ```

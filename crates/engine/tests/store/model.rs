@@ -4,7 +4,7 @@
 //! ```text
 //!            ┌─▶ KvStore on a disk  ─┐
 //!  operation ┤                       ├─ same answer? same content? same versions?
-//!            └─▶ Reference (a map)  ─┘
+//!            └─▶ ReferenceStore     ─┘
 //! ```
 //!
 //! A small set of keys is overwritten constantly and segments are as small as possible, so that

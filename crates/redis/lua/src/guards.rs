@@ -100,7 +100,7 @@ pub(crate) unsafe fn install_interrupt_hook(state: *mut lua_State) {
 /// The instruction-count hook, which enforces the time and memory limits. Once the script is
 /// stopped, every call raises an error, and the guards re-raise it if the script catches it.
 unsafe extern "C-unwind" fn check(state: *mut lua_State, _: *mut ffi::lua_Debug) {
-    // SAFETY: the caller of `watch` guaranteed that our allocator is installed, and no local needs
+    // SAFETY: the caller of `install_interrupt_hook` guaranteed that our allocator is installed, and no local needs
     // dropping if a Lua error is raised.
     unsafe {
         let shared = memory::script_state(state);
@@ -262,7 +262,7 @@ pub(crate) unsafe extern "C-unwind" fn guarded_coroutine_wrap(state: *mut lua_St
 }
 
 unsafe extern "C-unwind" fn resume_wrapped(state: *mut lua_State) -> c_int {
-    // SAFETY: Lua calls this with the upvalues set by `wrap`, and no local needs dropping. The
+    // SAFETY: Lua calls this with the upvalues set by `guarded_coroutine_wrap`, and no local needs dropping. The
     // coroutine is the first upvalue, which is where the original function expects it.
     unsafe {
         let shared_state = ffi::lua_upvalueindex(3);

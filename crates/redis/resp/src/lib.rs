@@ -9,7 +9,7 @@
 //!  client                                  server
 //!  Command ──────────── request ─────────▶ Decoder ─▶ Args (borrowed from the bytes)
 //!  Value ◀─ ReplyDecoder ── reply ──────── Reply
-//!  Part ◀── a complete reply
+//!  ReplyToken ◀── a complete reply
 //! ```
 //!
 //! The protocol is RESP, versions 2 and 3, as specified at

@@ -1,6 +1,6 @@
 //! How a write queue behaves while its disk is full.
 //!
-//! The store reserves some disk space, and each batch has a [`Claim`](aryavarth::Claim) on that
+//! The store reserves some disk space, and each batch has a [`SpaceClaim`](aryavarth::SpaceClaim) on that
 //! reserve, which is the weakest claim among its commands. On a full disk, a queue changes its
 //! behavior in three ways:
 //!

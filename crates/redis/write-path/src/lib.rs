@@ -1,5 +1,10 @@
-//! The write path: evaluates write commands in order, and proposes their effects to a log, many in
-//! one batch.
+//! The write path, which evaluates write commands in order and proposes their effects to a log in
+//! batches.
+//!
+//! Committing a write takes a disk sync or a Raft round trip, so waiting for each write before
+//! evaluating the next would limit throughput. Instead, commands run against the store plus all
+//! uncommitted effects, and their own effects are added to an open batch. The log receives only
+//! these effects, never the commands.
 //!
 //! ```text
 //!  worker ─ command ─▶ evaluate against ┌ the open batch     newest first
@@ -10,18 +15,21 @@
 //!         open batch ── flush ──▶ Log::propose ──▶ in flight ──▶ committed: replies are sent
 //! ```
 //!
-//! A single server has a [`LocalLog`], a shard of a cluster a `RaftLog`. With either [`Log`], a
-//! reply that depends on a batch waits until the batch has completed, and becomes an error if the
-//! batch has failed.
+//! For example, if two clients run `INCR` on a counter at 5, the first stages the value 6. The
+//! second reads that uncommitted value and stages 7. Neither gets its reply until the batch that it
+//! depends on has committed, and if the batch fails, the reply becomes an error. This works the
+//! same way with either [`Log`]: the [`LocalLog`] of a standalone server, or the `RaftLog` that the
+//! server supplies for a cluster shard.
 //!
-//! A Raft log can refuse a batch. Then all batches computed from it are refused, too: they form a
-//! chain. A new chain begins once no batch of the old one is in flight.
+//! A Raft log can reject a batch. All later batches that were computed from it must then be
+//! rejected too, so such batches form a chain. A new chain starts once no batch of the old one is
+//! in flight.
 //!
 //! # Invariants
-//! - Each shard has one [`WriteQueue`]. The following holds for each queue by itself.
-//! - A command is evaluated while its queue is locked, so one at a time. The number of a batch is
-//!   therefore also its place in the order of all effects of the queue.
-//! - All effects of a command, and of all commands of a transaction, are in one batch.
+//! - Each shard has one [`WriteQueue`], and the following invariants hold per queue.
+//! - Commands are evaluated one at a time, under the queue's lock. Batch numbers therefore reflect
+//!   the order of all the queue's effects.
+//! - All effects of a command, or of a whole transaction, are in a single batch.
 //! - Batches complete in the order of their numbers.
 //! - Only write queues write to the store.
 

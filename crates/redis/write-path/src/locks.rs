@@ -7,7 +7,7 @@
 //!
 //! A lock request waits for all earlier ones that share a key with it. Commands on workers wait
 //! only for locks that are already held, and reads never wait.
-//! [`WriteLock`](aryavarth_keyspace::write_lock::WriteLock) acquires and releases a lock.
+//! The keyspace layer's `WriteLock` acquires and releases a lock.
 
 use std::hash::{BuildHasher, RandomState};
 use std::sync::{Arc, LazyLock};

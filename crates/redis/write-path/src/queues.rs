@@ -1,7 +1,7 @@
 //! The set of write queues, one per shard, each with its own log, ordering and results.
 //!
 //! ```text
-//!           Routing             WriteQueues
+//!           QueueRouting        WriteQueues
 //!  key ─▶ which shard? ─▶ ┌ queue 0: state, watches, outcomes ─▶ its Log
 //!                         │ queue 1: state, watches, outcomes ─▶ its Log
 //!                         └ …
@@ -21,7 +21,7 @@
 //! - A thread locks only one queue at a time, which rules out deadlocks. [`QueueGuard`] enforces
 //!   this.
 //! - A command on all keys locks the queues one after another, in ascending order. Only the holder
-//!   of a [write lock](aryavarth_keyspace::write_lock) gets a consistent view of all of them.
+//!   of a write lock gets a consistent view of all of them.
 
 use std::cell::Cell;
 use std::sync::Arc;

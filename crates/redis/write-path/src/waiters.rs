@@ -1,6 +1,6 @@
 //! Tracks blocked commands, such as `BLPOP`, that wait for one of their keys to be written.
 //!
-//! Each key has a wait list (a `WaitList`). A write marks the key, and its wait list is served once the
+//! Each key has a `WaitList`. A write marks the key, and its wait list is served once the
 //! writing command has finished:
 //!
 //! ```text

@@ -36,7 +36,7 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_secs(1);
 pub struct IndexMaintenance {
     notes: BTreeMap<u128, MaintenanceState>,
     last_sweep: Option<Duration>,
-    /// The time of the first call to `follow`, and the number of indexes at that time.
+    /// The time of the first call to `sync_definitions`, and the number of indexes at that time.
     start: Option<(Duration, usize)>,
     last_checkpoint: Duration,
     /// Whether the last checkpoint has failed. Only the first error is logged.

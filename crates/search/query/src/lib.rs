@@ -7,8 +7,8 @@
 //! first passes the rows through a pipeline of steps.
 //!
 //! ```text
-//!  FT.CREATE ─▶ Schema ─▶ Document ◀─ Content of a key
-//!  FT.SEARCH ─▶ Request ─▶ Query ─▶ (an index) ─▶ rows ─▶ reply
+//!  FT.CREATE ─▶ Schema ─▶ Document ◀─ KeyContent
+//!  FT.SEARCH ─▶ ParsedSearch ─▶ Query ─▶ (an index) ─▶ rows ─▶ reply
 //!  FT.AGGREGATE ─▶ the same, and then a pipeline of steps
 //! ```
 //!

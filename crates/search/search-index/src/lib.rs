@@ -8,7 +8,7 @@
 //! ```text
 //!  Document ─▶ terms and columns ─▶ buffer ─▶ segments in files       (the crate `postings`)
 //!           └▶ codes of vectors ─▶ graphs in memory                   (the crate `vectors`)
-//!  Request ─▶ matches ─▶ nearest ─▶ ranked ─▶ rows
+//!  ParsedSearch ─▶ matches ─▶ nearest ─▶ ranked ─▶ rows
 //! ```
 //!
 //! The original field values and exact vectors remain in the key-value store. This crate uses no

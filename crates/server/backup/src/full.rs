@@ -82,7 +82,7 @@ impl<'a> PieceWriter<'a> {
 /// Removes a shard's obsolete backup objects, and takes a new full backup if one is due or if a log
 /// gap or shard split has occurred since the last one. Returns the newest full backup.
 ///
-/// The shard's log must have been [shipped](crate::Log::ship) before `catalog` was read.
+/// The shard's log must have been [shipped](crate::LogShipper::ship) before `catalog` was read.
 pub fn maintain_backups(
     archive: &Archive,
     catalog: &Catalog,

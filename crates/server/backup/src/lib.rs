@@ -6,8 +6,8 @@
 //! The *log* is a continuous copy of the shard's change stream, and consists of *parts*.
 //!
 //! ```text
-//!  Shard ─ changes ─▶ Log::ship ──▶ parts ────────────┐
-//!        └ keys ────▶ upkeep ─────▶ pieces, manifest ─┴─▶ Catalog ─▶ Plan ─▶ replay ─▶ commands
+//!  BackupSource ┬ changes ─▶ LogShipper ─▶ parts ────────┐
+//!               └ keys ────▶ upkeep ─▶ pieces, manifest ─┴─▶ Catalog ─▶ RestorePlan ─▶ replay
 //! ```
 //!
 //! A restore loads the newest full backups taken before the target time, and then replays the logs
@@ -16,7 +16,7 @@
 //!
 //! The crate treats commands as opaque bytes and never accesses a store. The server implements
 //! [`BackupSource`] to supply the data, and executes the commands that a [`RestorePlan`] replays. The
-//! command-line tool writes a [`OneOffBackup`] backup, which has no log.
+//! command-line tool writes a [`OneOffBackup`], which has no log.
 //!
 //! # Invariants
 //! - Each store writes only to the folder of its own [`History`], so it cannot damage the backups

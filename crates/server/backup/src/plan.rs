@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!  shard 1    full ──────── log ──┬── log ─────────│
-//!  shard 33                 split └── log ─────────│ the moment
+//!  shard 33                 split └── log ─────────│ target time
 //! ```
 //!
 //! A shard that was split off after the full backup is replayed from the start of its own log,

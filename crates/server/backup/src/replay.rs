@@ -7,7 +7,7 @@ use crate::plan::RestoreStep;
 use crate::{Archive, BackupEntry, Error, LogPart, RestorePlan, Result};
 
 impl RestorePlan {
-    /// Returns the [`Copied::settings`](crate::Copied::settings) that were saved with the plan's
+    /// Returns the [`ShardSnapshotInfo::settings`](crate::ShardSnapshotInfo::settings) that were saved with the plan's
     /// newest full backup.
     pub fn settings(&self, archive: &Archive) -> Result<String> {
         let newest = self.steps.iter().rev().find_map(|step| match step {

@@ -49,8 +49,8 @@ pub struct ObjectStorage {
 }
 
 impl ObjectStorage {
-    /// Sends no request yet. A request fails once `is_cancelled` returns true for the time that it
-    /// has waited so far.
+    /// Creates a client for the storage at `url` without sending any request. A request fails once
+    /// `is_cancelled`, which receives the time that the request has waited so far, returns true.
     pub fn open(
         url: &str,
         is_cancelled: impl Fn(Duration) -> bool + Send + Sync + 'static,

@@ -1,15 +1,16 @@
-//! `Server`: the state of each feature, in one place. `startup` starts and stops it.
+//! Defines `Server`, which holds the state of every feature. The `startup` module starts and stops
+//! it.
 //!
 //! | module | contents |
 //! |---|---|
 //! | `backups` | checks that a backup of this server is complete |
-//! | `build` | creates the state |
-//! | `catalog` | the catalog for workers; the cursors of its indexes |
-//! | `data_host` | what the server does for its data |
-//! | `instance` | the facts of this run |
-//! | `leave` | removes what a session leaves behind |
-//! | `publish` | messages for clients, also for those of other nodes |
-//! | `users`, `reconfigure` | loads users; applies changes of settings |
+//! | `build` | constructs the state |
+//! | `catalog` | non-blocking catalog access for workers; cleanup of search cursors |
+//! | `data_host` | the callbacks that the keyspace layer needs |
+//! | `instance` | fixed properties of this server process |
+//! | `leave` | cleans up after a closed session |
+//! | `publish` | delivers messages to clients, including those of other nodes |
+//! | `users`, `reconfigure` | loads users; applies changes to settings |
 
 mod backups;
 pub(crate) mod build;

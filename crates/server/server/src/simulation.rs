@@ -2,7 +2,7 @@
 //! disk.
 //!
 //! ```text
-//!  ClientEnd ═ Wire ═▶ worker ─▶ commands ─▶ queues ─▶ RaftLog ─▶ groups ─▶ Watcher ─▶ the store
+//!  simulated socket ═▶ worker ─▶ commands ─▶ queues ─▶ RaftLog ─▶ groups ─▶ StoreObserver ─▶ the store
 //!     a task of the machine ┘     shards, views ◀── who leads ┘└─▶ completion task
 //!                                      ClusterNode: heartbeats, reconciler, repair …      ◀═ SimNetwork
 //! ```

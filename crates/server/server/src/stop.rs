@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  wait for replicas, unless `now` ─▶ write the RDB file, if `save` ─▶ stop
-//!        └ SHUTDOWN ABORT                   └ it fails, without `force`: the server goes on
+//!        └ SHUTDOWN ABORT                   └ it fails, without `force`: the server keeps running
 //! ```
 
 use std::sync::Arc;

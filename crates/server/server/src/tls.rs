@@ -37,7 +37,7 @@ use self::expiry::Expiries;
 pub struct TlsProblem {
     /// The setting that refers to the invalid file.
     pub setting: &'static str,
-    /// The file.
+    /// The path of the invalid file, which is empty if the setting is missing.
     pub path: PathBuf,
     pub detail: String,
 }

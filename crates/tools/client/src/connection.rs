@@ -160,7 +160,7 @@ mod tests {
 
     use super::*;
 
-    /// Sends each part in turn and returns the result of calling `reply` after it. Replies are
+    /// Sends each part in turn and returns the result of calling `read_reply` after it. Replies are
     /// limited to 10 bytes.
     fn outcomes(parts: &[&str]) -> Vec<String> {
         let (ours, mut theirs) = UnixStream::pair().unwrap();

@@ -1,7 +1,7 @@
 //! Simulates a cluster of complete nodes in one process, driven by a single seed.
 //!
 //! ```text
-//!  seed ─▶ World ─▶ machines: disk · clock · node, server ◀─▶ FaultyNetwork: delays, losses, partitions
+//!  seed ─▶ world ─▶ machines: disk · clock · node, server ◀─▶ FaultyNetwork: delays, losses, partitions
 //!            │           │ what groups do to their logs
 //!            │           ▼
 //!            │         RaftChecker: Raft's guarantees, at each step

@@ -29,10 +29,10 @@
 //! !confirm                       confirms the last plan
 //! !release 1                     nodes that start from now on have a release with this cluster version
 //! !versions                      the cluster version that each running node knows
-//! !ended 2                       whether it has ended by itself, and why
+//! !ended 2                       whether it has exited on its own, and why
 //! !crash 2                       loses its power; what was not synced is gone
 //! !kill 2                        its process is killed
-//! !pause 2, !resume 2            its process stands still; goes on
+//! !pause 2, !resume 2            suspends or resumes its process
 //! !cut 1 | 2 3                   nothing passes between these sides
 //! !repair                        and all passes again
 //! !clock 2 86400s                its wall clock is set a day ahead; 0s for right, -60s for a minute behind

@@ -15,7 +15,7 @@ use aryavarth_topology::{Mode, ReplicationFactor, ShardCount, Sharding};
 
 use super::node_logs;
 
-/// Maximum number of attempts for a script line that is retried. `BETWEEN` is the delay between
+/// Maximum number of attempts for a script line that is retried. `RETRY_DELAY` is the delay between
 /// attempts.
 const TRIES: u32 = 200;
 const RETRY_DELAY: Duration = Duration::from_millis(100);

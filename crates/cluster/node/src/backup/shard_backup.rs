@@ -36,7 +36,7 @@ pub struct ShardBackup {
 }
 
 impl ClusterHandle {
-    /// The shard that owns `slot`, if this node leads it.
+    /// Starts a backup of the shard that owns `slot`, which this node must lead.
     pub fn begin_backup(&self, slot: Slot) -> Result<ShardBackup, ShardBackupError> {
         let shard = self.shards.slots().shard_of(slot).ok_or(ShardBackupError::NoCluster)?;
         let local = self.shards.get(shard);

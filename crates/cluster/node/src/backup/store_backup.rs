@@ -43,10 +43,12 @@ pub enum IncompleteCopy {
 }
 
 impl ClusterHandle {
-    /// Runs `copy`, which copies the store of this node. Blocks.
+    /// Runs `copy`, which copies this node's store, and verifies that the copy is complete. This
+    /// blocks the calling thread.
     ///
     /// # Errors
-    /// [`IncompleteCopy`]: nothing was copied, or the copy must be discarded.
+    /// Returns [`IncompleteCopy`] if the copy would be incomplete. Anything that has been copied
+    /// must then be discarded.
     pub fn copy_complete_store<T>(&self, copy: impl FnOnce() -> T) -> Result<T, IncompleteCopy> {
         let before = self.runtime.block_on(self.whole_replicas())?;
         // Leftover keys of a dropped replica would be resurrected if this copy were imported

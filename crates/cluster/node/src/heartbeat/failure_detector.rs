@@ -1,7 +1,7 @@
 //! The failure detector, which determines which nodes are reachable and which shards have a leader.
 //!
 //! ```text
-//!  heartbeats ─▶ look ─▶ reachable, unreachable, lost               changes are logged
+//!  heartbeats ─▶ check ─▶ reachable, unreachable, lost               changes are logged
 //!                   └──▶ shards without a leader ─▶ summarize ─▶ all nodes
 //! ```
 //!

@@ -7,7 +7,7 @@
 //! ```text
 //!  process A, A, A ──▶ process B: a restart, or a copied directory?
 //!                        ├─ A is silent from now on ─▶ B is the node
-//!                        └─ A goes on               ─▶ B must end: A was first
+//!                        └─ A continues             ─▶ B must exit: A was first
 //! ```
 //!
 //! # Invariants

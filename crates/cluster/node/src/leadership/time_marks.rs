@@ -1,5 +1,5 @@
-//! Time marks: a key that was shown as expired stays expired after a change of leadership, whatever
-//! the clock of the new leader shows.
+//! Time marks guarantee that a key that has been treated as expired stays expired after a failover,
+//! regardless of the new leader's clock.
 //!
 //! ```text
 //!  clock of the leader ──now──────▶ mark, in the shard's log
@@ -7,30 +7,32 @@
 //!  clock of the next leader:        ├─▶ starts at the mark, or later
 //! ```
 //!
-//! A leader shows keys as expired by its own clock, but never beyond the *time mark* of the shard.
-//! The mark is replicated, and the leader keeps it about a second ahead. The clock of a node stops
-//! at the earliest mark of the shards that it leads.
+//! A leader expires keys according to its own clock, but never beyond the shard's *time mark*. The
+//! mark is a replicated timestamp that the leader keeps about a second ahead of its clock. A node's
+//! clock stops at the earliest mark among the shards that it leads.
 //!
-//! Before a new leader answers, its clock and the mark must agree:
-//! - If the clock is behind, it is raised to the mark.
-//! - If the clock is ahead, the mark is raised through the log, and so are the marks of the other
-//!   shards that the node leads: they share its clock.
+//! Before a new leader serves requests, it reconciles its clock with the mark:
+//! - If the clock is behind, it is advanced to the mark.
+//! - If the clock is ahead, the mark is raised through the log. So are the marks of the other
+//!   shards that the node leads, because they share its clock.
 //!
-//! A leader without contact to a majority cannot raise the mark. Once the mark has passed, it takes
-//! over again before it answers, even in the same term.
+//! A leader that has lost its quorum cannot raise the mark. Once the mark has passed, it must
+//! repeat the takeover before serving again, even within the same term.
 //!
-//! All nodes have [the same clock](crate::shared_clock), up to some milliseconds, so a mark is
-//! never far ahead. If one is, it was set by a node that had no other clock to compare with. The
-//! new leader then removes the keys that may have been shown as expired, and sets the mark back.
+//! All nodes share [the same clock](crate::shared_clock) to within a few milliseconds, so a mark is
+//! normally never far ahead. If one is, it was set by a node that had no other clock to compare
+//! with. The new leader then deletes the keys that may have been treated as expired and moves the
+//! mark back.
 //!
-//! Before a transfer of leadership, the old leader waits until its clock has reached the mark. So
-//! no key expires early.
+//! Before a leadership transfer, the old leader waits until its clock reaches the mark, so that no
+//! key expires early.
 //!
-//! A mark also *covers* the time up to the [next deadline](super::deadlines) of its shard, as no
-//! further key expires before that. So the clock stops only there, and an idle shard writes no marks.
+//! A mark also *covers* the time up to its shard's [next deadline](super::deadlines), because no
+//! further key expires before then. The clock only has to stop at that deadline, so an idle shard
+//! writes no marks.
 //!
-//! A key that is written to an idle shard, or is the first one with a deadline, may be shown as expired
-//! without a mark for up to [`INTERVAL`]; an election takes longer.
+//! A key that is written to an idle shard, or that is the first with a deadline, may be treated as
+//! expired without a mark for up to [`INTERVAL`]. This is shorter than any election.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

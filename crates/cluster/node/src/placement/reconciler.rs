@@ -7,7 +7,7 @@
 //!
 //! ```text
 //!  heartbeats ─▶ observed ─▶ next_step ─┬─ Log(change) ─▶ the meta group, waited for
-//!                  ▲                    └─ an order ────▶ the leader of that shard; other shards go on meanwhile
+//!                  ▲                    └─ an order ────▶ the leader of that shard; other shards do not wait
 //!                  └── without shards that have an order in progress, or whose last order failed
 //! ```
 //!

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!  leader: watch the keys ─▶ each voter reads them ─▶ verdict for each ─▶ notify the outvoted ─▶ propose
-//!                                                     a key that was written meanwhile needs no repair
+//!                                                     a key written concurrently needs no repair
 //! ```
 //!
 //! The leader's own record carries no extra weight, because it may be the corrupt one.

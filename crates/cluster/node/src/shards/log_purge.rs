@@ -218,8 +218,9 @@ impl LogPurger {
             let first_kept =
                 self.missed(&group).and_then(|missed| allowance.first_retained_index(&missed));
             let Some(goal) = limit_purge_target(first_kept, goal, &status, most) else { continue };
-            // Otherwise a member that is slightly behind would need a snapshot after a failover.
-            // Writes that wait for compaction take precedence, because that member may be down.
+            // Even on a full disk, keep a few entries that other members lack. Otherwise a slightly
+            // lagging member would need a snapshot after a failover. Writes that wait for
+            // compaction take precedence, because that member may be down.
             let is_full = (DiskFullness::Tight..DiskFullness::Backlogged).contains(&fullness);
             let lacked = (keep == 0 && is_full).then(|| group.first_needed_index());
             let Some(goal) = limit_purge_target(lacked, goal, &status, most.min(MIN_PURGE_ENTRIES))

@@ -5,7 +5,7 @@
 //!
 //! ```text
 //!  close the shard's queue ─▶ writes in flight are committed ─▶ bar the shard ─▶ log the split ─▶ applied: slots move
-//!    new writes wait                                              reads wait, too                   ─▶ the old shard goes on
+//!    new writes wait                                              reads wait, too                   ─▶ the old shard resumes
 //!                                                                                                   ─▶ the new one elects
 //! ```
 //!

@@ -4,7 +4,7 @@
 //! ```text
 //!  group of shard 1 ─▶ EngineLog ─┐
 //!  group of shard 2 ─▶ EngineLog ─┼─▶ KvStore: one log, one index, one sync
-//!  snapshots ───────▶ EngineStore ┘     an Owner knows the shard of a key
+//!  snapshots ───────▶ EngineStore ┘     a ShardResolver knows the shard of a key
 //! ```
 //!
 //! | file | content |

@@ -42,7 +42,7 @@ impl EngineStore {
     /// the deletions are not synced.
     ///
     /// Keys that an in-progress snapshot may own are kept, in which case the shard remains in
-    /// [`left_behind`](EngineStore::shards_pending_cleanup).
+    /// [`shards_pending_cleanup`](EngineStore::shards_pending_cleanup).
     ///
     /// # Errors
     /// Fails if the store cannot be read or is not accepting writes. After [`Error::Corrupt`], the

@@ -1,4 +1,5 @@
-//! One Raft group for each shard: the pure core of `aryavarth-raft`, and what performs its outputs.
+//! Runs one Raft group per shard, by feeding inputs to the pure Raft core and performing the I/O
+//! that it requests.
 //!
 //! ```text
 //!  proposals, requests, answers,        ┌─▶ heartbeats, votes, answers: sent by the same thread
@@ -9,27 +10,27 @@
 //! | file | content |
 //! |---|---|
 //! | `group/` | [`Group`](group::Group): propose, read, change members, transfer leadership, purge the log, copy a shard |
-//! | `replica.rs` | the core behind its lock: passes inputs to it, and its outputs on |
-//! | `state.rs` | what that lock protects: the core, and everything that waits for it |
+//! | `replica.rs` | wraps the core in a lock, feeds it inputs and dispatches its outputs |
+//! | `state.rs` | the state under that lock: the core and the operations waiting on it |
 //! | `writer.rs` | the task that writes the log and sends entries |
 //! | `applier.rs` | the task that applies committed entries |
-//! | `apply_gate.rs` | decides who may write a shard's records: committed entries or a snapshot |
-//! | `marks.rs` | entries at which all replicas pause, to compare their records |
+//! | `apply_gate.rs` | mutual exclusion between applying entries and receiving a snapshot |
+//! | `marks.rs` | entries at which all replicas pause to compare their records |
 //! | `ticker.rs` | one timer for all groups of a node |
-//! | `idle.rs` | one table for the leases and promises of all idle groups |
-//! | `renewals.rs` | the heartbeats of idle groups, many in one request |
-//! | `timing.rs` | heartbeat interval, election timeout, length of the lease |
-//! | `lease.rs` | leader lease: whether a leader may answer a read without asking its followers |
-//! | `status.rs` | who leads; the state of a group and its members |
-//! | `needed.rs` | the first entry that some member may lack |
-//! | `backlog.rs` | how long a replica needs to apply what it has stored |
-//! | `delays.rs` | which followers are too far behind to replace another replica |
-//! | `disk_space.rs` | whether a majority has space for more |
+//! | `idle.rs` | one table for the leases of all idle groups |
+//! | `renewals.rs` | batched heartbeats for idle groups |
+//! | `timing.rs` | heartbeat interval, election timeout and lease duration |
+//! | `lease.rs` | the leader lease, which allows reads without contacting followers |
+//! | `status.rs` | the leadership and status of a group and its members |
+//! | `needed.rs` | the oldest entry that a member may still need |
+//! | `backlog.rs` | estimates how long a replica needs to apply its stored entries |
+//! | `delays.rs` | detects followers that lag too much to replace another replica |
+//! | `disk_space.rs` | tracks whether a majority has enough disk space |
 //! | `admission.rs` | a replica accepts only entries for which its disk has room |
-//! | `stepping_down.rs` | a leader with a corrupt log steps down |
-//! | `pledge.rs` | a replica that was removed and added again votes as before |
-//! | `entry.rs` | an entry, and how much work it is |
-//! | `membership.rs`, `vote.rs` | a group's members and a vote, as bytes |
+//! | `stepping_down.rs` | makes a leader with a corrupt log step down |
+//! | `pledge.rs` | preserves a replica's vote when it is removed and re-added |
+//! | `entry.rs` | log entries and the cost of applying them |
+//! | `membership.rs`, `vote.rs` | binary encodings of configurations and votes |
 
 pub(crate) mod admission;
 pub(crate) mod applier;

@@ -74,7 +74,7 @@ pub struct ObservedCluster {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reachability {
     Reachable,
-    /// The node is not responding at the moment.
+    /// The node is currently not responding.
     Unreachable,
     /// The node has been offline for so long that its replicas should be rebuilt elsewhere.
     Lost,

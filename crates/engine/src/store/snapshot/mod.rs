@@ -6,7 +6,7 @@
 //! if compaction removes them.
 //!
 //! ```text
-//!               begins: all indexes are locked for a moment       later
+//!               begins: all indexes are locked briefly            later
 //!  ordered      the root of the tree is kept                      searched from that root
 //!  hashed       from now on, the index notes former entries       newest entry, unless a former one
 //!  segments     from now on, removed files are kept               read as before

@@ -1,15 +1,15 @@
-//! What is known of a command without its function: what access lists, statistics and
-//! the dispatch of requests need.
+//! Command metadata: everything that access control, statistics and request dispatch need to know
+//! about a command, apart from its handler.
 //!
 //! | module | contents |
 //! |---|---|
-//! | `id` | the numbers of commands |
-//! | `flags` | flags and categories |
+//! | `id` | numeric command ids |
+//! | `flags` | command flags and ACL categories |
 //! | `properties`, `special` | how the server treats a command, beyond its flags |
 //! | `keys` | which arguments are keys |
-//! | `arg` | the documentation of arguments |
-//! | `list` | all commands, for access lists |
-//! | `absent` | commands of Redis that this server lacks |
+//! | `arg` | argument documentation |
+//! | `list` | the list of all commands, for ACL rules |
+//! | `absent` | Redis commands that this server does not implement |
 
 pub mod absent;
 pub mod arg;

@@ -222,7 +222,7 @@ impl ChangeStream {
 }
 
 /// Returns whether a batch begins with the placeholder written by
-/// [`State::stage_change_stream_head`](aryavarth_write_path::State::stage_change_stream_head).
+/// [`QueueState::stage_change_stream_head`](aryavarth_write_path::QueueState::stage_change_stream_head).
 fn asks_for_head(batch: &WriteBatch, shard: ShardId) -> bool {
     leading_head(batch, shard) == Some(Effect::Remove)
 }

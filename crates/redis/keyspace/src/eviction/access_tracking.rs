@@ -2,7 +2,7 @@
 //! for each key. The meaning of a mark depends on the eviction policy:
 //!
 //! ```text
-//!  lru, ttl, random   the number of a moment; 31 is now
+//!  lru, ttl, random   a coarse timestamp; 31 is now
 //!  lfu                a logarithmic counter
 //! ```
 //!

@@ -6,8 +6,8 @@
 //! commands:
 //!
 //! ```text
-//!  Change::partial(cx, key, |it| it.push(end, items))     the commands; nothing while both are off
-//!      .write(cx, |cx| …)                                 the writes for which they stand
+//!  DescribedChange::partial_update(cx, key, |it| it.push(end, items))   the commands, if needed
+//!      .write(cx, |cx| …)                                               the writes they describe
 //!
 //!  any other write ─▶ its whole value: SET, RESTORE or DEL
 //! ```

@@ -2,10 +2,10 @@
 //! explicit accounting.
 //!
 //! ```text
-//!  check_memory   wherever work is counted, as for each element and each copied value
-//!  reserve        before one large allocation
-//!  with_memory    the same, within a function that has no context
-//!  charge_write   all that the command writes, with its later copies on the way to the log
+//!  check_memory        wherever work is counted, as for each element and each copied value
+//!  reserve             before one large allocation
+//!  with_memory_meter   checks memory within a function that has no context
+//!  charge_write        all that the command writes, with its later copies on the way to the log
 //! ```
 //!
 //! Each of these checks fails when the client memory budget is exhausted, unless the command has

@@ -1,7 +1,7 @@
 //! The handle through which commands read and modify a list.
 //!
 //! ```text
-//!  cx.list(key).push(End::Right, &items)?     reads and writes only what it needs, however long the list is
+//!  cx.list(key).push(ListEnd::Right, &items)? reads and writes only what it needs, however long the list is
 //! ```
 
 mod items;

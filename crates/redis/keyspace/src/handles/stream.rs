@@ -4,7 +4,7 @@
 //!  cx.stream(key).add(&entry)?                   entries
 //!  cx.stream(key).group(name).acknowledge(ids)?  a consumer group
 //!  GroupReader { … }.read(cx, keys, …)?          a consumer of several streams
-//!  cx.stream(key).view(&[needed], take)?         any other read
+//!  cx.stream(key).with_loaded_parts(…)?          any other read
 //! ```
 //!
 //! A small stream is stored as one record. A large stream groups its entries into blocks, each

@@ -5,8 +5,8 @@
 //! long list becomes a `RESTORE` of its first piece followed by an `RPUSH` for each further piece.
 //!
 //! ```text
-//!  snapshot ─▶ Reader ─▶ Key ─┬─▶ rdb::RdbWriter     a file or a socket
-//!                             └─▶ Key::commands           a backup
+//!  snapshot ─▶ DumpReader ─▶ DumpedKey ─┬─▶ rdb::RdbWriter: a file or a socket
+//!                                       └─▶ DumpedKey::emit_restore_commands: a backup
 //! ```
 //!
 //! # Invariants

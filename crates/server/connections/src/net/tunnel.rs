@@ -6,9 +6,9 @@
 //! window is full, and resumes when the reader reports that it has consumed some of the data.
 //!
 //! ```text
-//!            follower                                      leader
-//!  client ═ connection ─ Tunnel ─┐                 ┌─ Tunnel, the socket of a connection
-//!  client ═ connection ─ Tunnel ─┴ Link ═ frames ═ Link ┴─ Tunnel
+//!            follower                                                       leader
+//!  client ═ connection ─ Tunnel ─┐                                  ┌─ Tunnel, used as a socket
+//!  client ═ connection ─ Tunnel ─┴ TunnelLink ═ frames ═ TunnelLink ┴─ Tunnel
 //! ```
 //!
 //! This module only produces and consumes frames. The server's `proxy/replicated` module carries

@@ -1,8 +1,8 @@
 //! An in-memory connection between a worker and a simulated client.
 //!
 //! ```text
-//!  ClientEnd ── requests ──▶ Wire, the worker's socket; wakes the worker
-//!            ◀── replies ───
+//!  SimulatedClientSocket ── requests ──▶ SimulatedSocket, the worker's socket; wakes the worker
+//!                        ◀── replies ───
 //! ```
 //!
 //! Dropping either end closes the connection, but bytes that were already sent can still be read.

@@ -58,7 +58,7 @@ impl Monitors {
         self.are_any.store(!by_worker.is_empty(), Ordering::Relaxed);
     }
 
-    /// Addresses a command of `client` to all monitors.
+    /// Builds the publication that reports a command from `client` to all monitors.
     pub fn build_publication(
         &self,
         client: &Client,

@@ -1,7 +1,7 @@
 //! Implements `CLIENT TRACKING`, which tells clients when the keys they have cached change.
 //!
 //! ```text
-//!  GET a ─▶ remember: client 3 may cache "a" ─▶ the read
+//!  GET a ─▶ track_reads: client 3 may cache "a" ─▶ the read
 //!  SET a ─ committed ─▶ forget "a" ─▶ invalidation to client 3, or to the client that it has named
 //! ```
 //!

@@ -93,7 +93,7 @@ impl SlowCommand {
     }
 }
 
-/// The words of a command as `SLOWLOG` shows them: shortened, and without secrets.
+/// Returns a command's arguments as `SLOWLOG` shows them: truncated and with secrets redacted.
 pub fn slowlog_arguments(
     command: &CommandSpec,
     args: Args<'_>,

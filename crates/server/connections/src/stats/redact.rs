@@ -6,7 +6,7 @@ use aryavarth_settings::is_secret;
 
 const REDACTED: &[u8] = b"(redacted)";
 
-/// The replacement for word `number` of a request; `None` if the word may be shown.
+/// Returns the replacement for the argument at index `number`, or `None` if it is safe to show.
 pub fn redacted(command: &CommandSpec, args: Args<'_>, number: usize) -> Option<&'static [u8]> {
     if number > 0 {
         return is_hidden(command, args, number).then_some(REDACTED);

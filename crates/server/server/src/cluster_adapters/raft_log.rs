@@ -39,10 +39,10 @@ const TAKEN_AT_ONCE: usize = 1024;
 /// that the thread's other tasks can continue.
 const COMPLETED_INLINE: usize = 4096;
 
-/// The result of a batch.
+/// The outcome of one batch, as sent to the completion task.
 struct Completion {
     batch: BatchId,
-    /// Number of its effects.
+    /// Number of effects in the batch.
     effects: usize,
     outcome: Result<(), BatchError>,
 }
@@ -61,7 +61,7 @@ impl CompletionSender {
     }
 }
 
-/// The Raft log of a shard.
+/// A write queue's log that replicates batches through the shard's Raft group.
 pub(crate) struct RaftLog {
     queue_id: QueueId,
     shards: Arc<LocalShards>,

@@ -1,19 +1,20 @@
-//! Dispatch: takes a request from a connection to its command, on this node or on another one.
+//! Request dispatch, which takes a request from a connection to its command handler on this node or
+//! another.
 //!
 //! | module | contents |
 //! |---|---|
-//! | `evaluate` | the stages of a request, in order: read it first |
+//! | `evaluate` | the stages of a request, in order; start reading here |
 //! | `admit`, `route`, `lock`, `execute`, `reply` | one stage each |
 //! | `wait` | what a connection waits for, and what wakes it |
-//! | `permit` | checks whether a request may run, and answers refused ones |
-//! | `locked_keys` | checks whether a request waits for a write lock |
-//! | `fetch` | repeats a request after another thread has read its records from the disk |
-//! | `follower_reads` | reads from a replica that does not lead |
-//! | `confirm` | checks after the evaluation whether this node still leads |
-//! | `forward` | forwards commands, split by shard if necessary |
-//! | `keyspace` | decides whether a command about all keys covers all shards |
-//! | `waiters` | runs waiting commands again, such as `BLPOP` |
-//! | `node_host` | the server as its node sees it: the trait [`Host`](aryavarth_node::Host) |
+//! | `permit` | checks whether a request may run, and replies to rejected ones |
+//! | `locked_keys` | checks whether a request must wait for a write lock |
+//! | `fetch` | retries a request after another thread has read its records from disk |
+//! | `follower_reads` | serves reads from a follower replica |
+//! | `confirm` | verifies after execution that this node is still the leader |
+//! | `forward` | forwards commands, splitting them by shard if necessary |
+//! | `keyspace` | decides whether a whole-keyspace command covers all shards |
+//! | `waiters` | reruns blocked commands such as `BLPOP` |
+//! | `node_host` | implements [`Host`](aryavarth_node::Host), the cluster node's interface to the server |
 
 mod admit;
 mod confirm;

@@ -5,9 +5,9 @@
 //! changes the condition wakes the workers afterwards. No wake-up can be lost in between, so only a
 //! [deadline](Wait::deadline) needs a timer.
 //!
-//! Commands do not choose a [`Wait`] themselves. A command either fails with what it
-//! [`Needs`](aryavarth_keyspace::error::RestartReason), and is rolled back and retried, or succeeds and hands over
-//! [`Deferred`](aryavarth_keyspace::handles::context::DeferredWork) work. Dispatch derives the wait from that.
+//! Commands do not choose a [`Wait`] themselves. A command either fails with a
+//! [`RestartReason`](aryavarth_keyspace::error::RestartReason), and is rolled back and retried, or succeeds and hands over
+//! [`DeferredWork`](aryavarth_keyspace::handles::context::DeferredWork). Dispatch derives the wait from that.
 
 use std::time::Duration;
 
@@ -22,9 +22,10 @@ use crate::server::Server;
 /// The event that a suspended connection is waiting for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wait {
-    /// The end of its job.
+    /// Waits for the connection's background job to finish.
     Job,
-    /// The records that its request has missed. The caller [takes](crate::run::Turn::take_cache_misses) and fetches them.
+    /// Waits for records that were not in memory. The caller must
+    /// [take](crate::run::RequestExecutor::take_cache_misses) the misses and fetch them from disk.
     Disk,
     /// Waits until the given monotonic time.
     Until(Duration),

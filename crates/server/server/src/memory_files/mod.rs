@@ -107,7 +107,7 @@ impl MemoryFiles {
         })
     }
 
-    /// Applies a new [`Budget::files`](crate::memory_budget::MemoryBudget::files) to a store with this
+    /// Applies a new [`MemoryBudget::files`](crate::memory_budget::MemoryBudget::files) to a store with this
     /// `fullness`.
     pub fn set_budget(&self, budget: u64, fullness: DiskFullness) {
         let used = self.current().total();

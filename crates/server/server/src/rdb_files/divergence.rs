@@ -152,7 +152,7 @@ fn check_last_save(config: &Config, changed: &[PathBuf]) -> Result<(), String> {
     ))
 }
 
-/// Returns what a refusal adds if the RDB file was set aside.
+/// Returns extra advice for the startup error if the RDB file was set aside after a failed save.
 fn advice_after_failed_save(config: &Config) -> String {
     if !outdated_path(config).is_file() {
         return String::new();
@@ -310,7 +310,7 @@ impl Inspection<'_> {
         else {
             return Ok(RedisFilesState::OfRedis);
         };
-        // Older builds, which left the `SEEN` file, wrote no store ID into their RDB files.
+        // Older builds, which left `LEGACY_SEEN_FILE`, wrote no store ID into their RDB files.
         let is_same = |facts: &StoreProperties| store.map_or(seen.is_some(), |id| id == facts.id);
         Ok(match self.facts()?.filter(is_same) {
             None => RedisFilesState::OfAnotherStore,

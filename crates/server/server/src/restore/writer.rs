@@ -1,7 +1,7 @@
 //! Runs the commands of a backup, and keeps track of the keys whose commands fail.
 //!
 //! A key is restored completely or not at all. That takes some care, because a large value consists
-//! of many commands, and the log of a continuous backup goes on to change the key. Once a command has
+//! of many commands, and the log of a continuous backup later changes the key. Once a command has
 //! failed, its keys count as corrupt, and so do the keys to which they are later renamed, moved or
 //! copied. A key recovers when a command overwrites or removes it. The keys that are still corrupt
 //! at the end are deleted and reported.

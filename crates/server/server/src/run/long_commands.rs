@@ -1,5 +1,5 @@
-//! Commands that read many elements or a long value, or have a long request, run on another thread,
-//! so that other clients need not wait for them.
+//! Moves commands that read many elements, read a large value or have a large request to another
+//! thread, so that they do not delay other clients.
 //!
 //! ```text
 //!  worker: reads up to 10,000 elements ── more, and nothing was written ──▶ starts again:
@@ -8,8 +8,9 @@
 //!  other thread, writes: lock the keys ─▶ earlier writes are committed ─▶ snapshot ─▶ run ─▶ batch ─▶ reply
 //! ```
 //!
-//! The [lock](aryavarth_keyspace::write_lock::WriteLock) delays commands that may write the same keys. The elements of a new large
-//! collection are written in several batches before the last one, and other clients write between them.
+//! The [lock](aryavarth_keyspace::write_lock::WriteLock) delays commands that may write the same
+//! keys. The elements of a new large collection are written in several batches before the final
+//! one, and other clients can write in between.
 
 use aryavarth_acl::spec::CommandSpec;
 use aryavarth_acl::spec::flags::KeyFlags;

@@ -1,4 +1,7 @@
-//! How a command runs.
+//! Executes commands, transactions and scripts.
+//!
+//! Most commands run directly on the worker that owns their connection. A request that would hold
+//! up that worker's other clients is rolled back and restarted on another thread.
 //!
 //! ```text
 //!  call ─┬─ on the worker ─▶ reply ─▶ checked
@@ -9,16 +12,16 @@
 //!
 //! | module | contents |
 //! |---|---|
-//! | `unit` | a request commits as a whole or is undone; its effects, time and memory |
+//! | `unit` | atomic commit or rollback of a request; its effects, time and memory |
 //! | `off_worker` | moves a unit to another thread, where it takes its locks, runs and commits |
-//! | `detached` | the private write queue of such a unit, and the proposal of its writes |
+//! | `detached` | the private write queue of a unit on another thread; proposes its writes |
 //! | `resumed` | runs a blocked command again as a unit |
-//! | `turn`, `context` | what the requests of one read share; what one of them gets |
-//! | `observers` | shows the command to `MONITOR`, and remembers the keys that its client caches |
-//! | `earlier_writes` | waits until the writes before a command are synced, or on other nodes |
+//! | `turn`, `context` | state shared by requests that were read together; the context of one command |
+//! | `observers` | reports the command to `MONITOR`, and tracks the keys that its client caches |
+//! | `earlier_writes` | waits until earlier writes are synced or replicated |
 //! | `corruption` | waits for the repair of a corrupt record |
-//! | `audit` | logs changes of settings, users and the topology |
-//! | `timing`, `denial` | record how long commands take, and which ones access lists refuse |
+//! | `audit` | logs changes to settings, users and the topology |
+//! | `timing`, `denial` | record command latencies and ACL denials |
 
 mod audit;
 mod call;

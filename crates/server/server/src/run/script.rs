@@ -9,7 +9,7 @@
 //!            │ misses a record ─▶ its effects are taken back, and it runs again after the fetch
 //!            │ takes too long ─▶ its effects are taken back, and it starts again in
 //!            ▼
-//!          long: on a thread of its own, with a private queue; others go on meanwhile
+//!          long: on a thread of its own, with a private queue; others run concurrently
 //!            │ ends ─▶ its effects are proposed as one batch
 //!            └ SCRIPT KILL ─▶ nothing was written
 //! ```

@@ -1,4 +1,10 @@
-//! The unit of execution: a command, a transaction or a script. It runs, and then commits or is undone.
+//! The unit of execution: a command, transaction or script whose effects are committed or rolled
+//! back as a whole.
+//!
+//! Rollback lets a worker run a request optimistically. For example, a script that has written one
+//! key and then needs a record from disk is rolled back, and is run again once the record is in
+//! memory. Effects other than writes, such as published messages, are therefore held until the
+//! commit.
 //!
 //! ```text
 //!  run ─┬─ a result, or an error that Redis has too ─▶ commit: one batch, then the other effects
@@ -6,17 +12,20 @@
 //!       └─ CommandError::Limit, or a fault ──────────▶ undone; the client gets the error
 //! ```
 //!
-//! The same code runs a unit on any thread. On a worker, its writes go to the open batch of the locked
-//! queue, and [`UnitOfWork::commit`] ends it. On another thread they go to a private queue, and
-//! [`DetachedContext::commit`](super::detached::DetachedContext::commit) ends it.
+//! The same code runs a unit on any thread. On a worker, its writes go into the open batch of the
+//! locked queue, and [`UnitOfWork::commit`] finishes it. On another thread they go into a private
+//! queue, and [`DetachedContext::commit`](super::detached::DetachedContext::commit) finishes it.
 //!
 //! # Invariants
-//! - An undone unit leaves no write, message, keyspace event or triggered watch. A transaction also
-//!   restores its session. Changes of the server stay, so a unit with such commands never runs again.
-//! - A command checks its limits before it writes. So only a script, a transaction or a
-//!   [resumed](super::resumed) command needs [`atomically`](ServerContext::atomically).
-//! - A unit that has written commits only with a complete reply, unless its client wants none.
-//! - Statistics and logs show work while it is done, but [only once](aryavarth_keyspace::handles::tally).
+//! - A rolled-back unit leaves no write, message, keyspace event or triggered watch, and a
+//!   transaction also restores its session. Changes to the server itself cannot be rolled back, so
+//!   a unit with such commands is never rerun.
+//! - A single command checks its limits before it writes, so only scripts, transactions and
+//!   [resumed](super::resumed) commands need [`atomically`](ServerContext::atomically).
+//! - A unit that has written commits only if its reply is complete, unless its client has turned
+//!   replies off.
+//! - Statistics and logs record work as it happens, but
+//!   [only once](aryavarth_keyspace::handles::tally) across reruns.
 
 pub(crate) mod events;
 mod time;

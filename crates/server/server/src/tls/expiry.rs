@@ -25,7 +25,7 @@ type Certificate = CertificateInner<Raw>;
 const MAX_NOTICE: Duration = Duration::from_secs(30 * 86_400);
 /// Interval at which the same expiry warning is repeated.
 const REPEAT: Duration = Duration::from_secs(86_400);
-/// Interval between checks.
+/// Minimum interval between certificate expiry checks.
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Tracks the expiration time of each certificate file in use.
@@ -42,7 +42,7 @@ struct Known {
 #[derive(Clone, Debug)]
 pub struct Expiry {
     pub path: PathBuf,
-    /// Since 1970.
+    /// The expiration time, as a duration since the Unix epoch.
     pub at: Duration,
     /// The time from which the certificate is overdue for renewal, as a duration since the Unix
     /// epoch.

@@ -11,7 +11,7 @@ impl Connection {
     /// were read from the socket.
     pub(super) fn forward_input_to_tunnel(&mut self, scratch: &mut [u8]) -> usize {
         let Some(tunnel) = self.session.tunnel() else { return 0 };
-        // Write errors are ignored here, because `refill` detects a closed tunnel.
+        // Write errors are ignored here, because `refill_output` detects a closed tunnel.
         self.input_passed += tunnel.write(&self.input[self.input_passed..]).unwrap_or(0);
         if self.input_passed == self.input.len() {
             (self.input, self.input_passed) = (Vec::new(), 0);

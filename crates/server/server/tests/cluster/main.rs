@@ -5,7 +5,7 @@
 //! history is linearizable, that the counters are exact, and that all replicas hold the same data.
 //!
 //! ```text
-//!  clients ── SET GET INCR DEL, each reply noted ──▶ nodes on 127.0.0.x, killed and paused meanwhile
+//!  clients ── SET GET INCR DEL, each reply saved ──▶ nodes on 127.0.0.x, killed and paused under load
 //!     └──▶ history ─▶ linear? counters exact? replicas equal?
 //! ```
 //!

@@ -24,7 +24,7 @@
 //! ~> COMMAND                     repeats the command until it gets this reply, for background work
 //! !raw BYTES                     sends bytes, with escapes as in "…", and shows all that comes back
 //! !send BYTES                    sends bytes and shows nothing
-//! !block BYTES                   sends a command, and goes on when it waits for a key
+//! !block BYTES                   sends a command, and continues once it blocks on a key
 //! !saved                         waits until `BGSAVE` has finished
 //! !read                          shows one more reply
 //! !close                         closes the connection

@@ -8,7 +8,7 @@
 //!
 //! ```text
 //! source: SCAN ─▶ TYPE ─▶ GET or DUMP, PEXPIRETIME ─▶ batches ─▶ the store, here or on a server
-//!           └─ keys that change meanwhile ─▶ once more, until none has changed
+//!           └─ keys changed concurrently ─▶ once more, until none has changed
 //! ```
 //!
 //! Invariants:

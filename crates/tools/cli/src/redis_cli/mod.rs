@@ -4,7 +4,7 @@
 //! ```text
 //! options ─▶ a mode: command, lines of standard input, prompt, scan, pipe, stat, latency, rdb, cluster
 //!              │
-//!         repl or remote::Link, in the dialect of redis-cli ─▶ standard output, byte for byte as redis-cli
+//!         repl or ServerConnection, in the dialect of redis-cli ─▶ standard output, byte for byte as redis-cli
 //! ```
 //!
 //! Invariants:

@@ -61,7 +61,7 @@ impl Leaders {
         }
     }
 
-    /// Fetches the slot leaders like [`fetch`](Leaders::for_server), but waits until every slot has a
+    /// Fetches the slot leaders like [`fetch`](Leaders::fetch), but waits until every slot has a
     /// reachable leader.
     pub fn wait_for_all_leaders(link: &mut ServerConnection) -> Result<Option<Leaders>> {
         retry_across_failovers(link, |link, _| reachable(link))

@@ -5,9 +5,9 @@
 //! connection to it. Store operations, bulk loading and key scans are built on top of links.
 //!
 //! ```text
-//! --addr, --user, … ─▶ Endpoint ─▶ Link ─▶ aryavarth_client::Connection
+//! --addr, --user, … ─▶ Endpoint ─▶ ServerConnection ─▶ aryavarth_client::Connection
 //!                                   │ └─▶ of a cluster: whichever node has the key, or all of them in turn
-//!             RemoteStore, RemoteIngest, Pages (SCAN) ─▶ records
+//!             RemoteStore, RemoteIngest, KeyScanner ─▶ records
 //! ```
 //!
 //! Invariants:

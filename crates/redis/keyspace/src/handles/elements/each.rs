@@ -133,7 +133,7 @@ impl Elements<'_, '_, '_> {
         Ok(self.walk(part, &from, to.as_deref(), end).with_size_hint(places.len()))
     }
 
-    /// Like [`outermost`](Elements::first_or_last), but faster for a list or sorted set, because it
+    /// Like [`first_or_last`](Elements::first_or_last), but faster for a list or sorted set, because it
     /// does not have to step over recently popped elements.
     pub fn element_at_end(
         &mut self,

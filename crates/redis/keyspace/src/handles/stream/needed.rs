@@ -39,7 +39,7 @@ impl EntryRange {
 /// is loaded with its consumer, but without the stream entry that it refers to.
 #[derive(Clone, Copy, Debug)]
 pub enum NeededStreamPart<'n> {
-    /// The first entry, which an [`Extent`](aryavarth_types::stream::Extent) also needs to compute
+    /// The first entry, which a [`StreamBounds`](aryavarth_types::stream::StreamBounds) also needs to compute
     /// a group's lag.
     FirstEntry,
     LastEntry,

@@ -25,7 +25,7 @@ use crate::handles::remainder::{self, MANY_REMOVALS, TOMBSTONE};
 #[derive(Debug, Default)]
 pub(super) struct OpenStream {
     /// The in-memory stream, which may lack any part that has not been loaded. See
-    /// [`Needed`](super::Needed).
+    /// [`NeededStreamPart`](super::NeededStreamPart).
     pub value: Stream<'static>,
     expires_at: Option<UnixMillis>,
     /// Tracks the loaded elements of a large stream. `None` if the stream is small or new.

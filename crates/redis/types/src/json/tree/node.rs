@@ -103,7 +103,7 @@ impl ContainerKind {
         matches!(self, ContainerKind::Array | ContainerKind::Object)
     }
 
-    /// Returns the target [size](NodeEntry::max_encoded_length) of a new node, which may grow by a quarter before it
+    /// Returns the target size of a new node, which may grow by a quarter before it
     /// is split. The sizes keep a leaf, its ancestors and the root record below 1 KiB in total.
     pub(super) fn capacity(self, height: u8) -> usize {
         match (self, height) {

@@ -99,7 +99,7 @@ fn text<'h>(headers: &'h HeaderMap, name: &str) -> Option<&'h str> {
     headers.get(name).map(|value| value.to_str().unwrap_or("?"))
 }
 
-/// Returns the host and port of the page that made the request, from its `ConnectionOrigin` header.
+/// Returns the host and port of the page that made the request, from its `Origin` header.
 fn page_host(headers: &HeaderMap) -> Option<&str> {
     text(headers, "origin").map(|origin| origin.split_once("://").map_or("?", |(_, host)| host))
 }
@@ -108,7 +108,7 @@ fn is_same_origin(headers: &HeaderMap) -> bool {
     match text(headers, "sec-fetch-site") {
         Some(site) => matches!(site, "same-origin" | "none"),
         // Browsers send `Sec-Fetch-Site` only over HTTPS or to loopback addresses, so fall back to
-        // comparing `ConnectionOrigin` with `Host`.
+        // comparing `Origin` with `Host`.
         None => page_host(headers).is_none_or(|host| Some(host) == text(headers, "host")),
     }
 }

@@ -84,7 +84,8 @@ impl MovedUnit for LongTransaction {
     const MODE: CommandMode = CommandMode::Transaction;
 
     fn locks(&self, _: &Data, _: QueueId) -> LockPlan {
-        // A lock would let the script of any user delay the commands of an operator.
+        // Run administrative commands without locking any keys, so that a user's script cannot
+        // delay them.
         if super::is_admin_only(&self.transaction) && self.watched.0.is_empty() {
             return LockPlan::NONE;
         }
