@@ -166,7 +166,7 @@ simulation() {
     "$PROGRAMS/aryavarth-sim" --seeds 1000005..1000015 # a replicated server
     "$PROGRAMS/aryavarth-sim" --seeds 2000001..2000009 # logs that exceed the memory
     "$PROGRAMS/aryavarth-sim" --seeds 3000000..3000004 # both
-    # Raft alone. 10,000 is BOUND in crates/cluster/raft/src/seeds/mod.rs.
+    # Raft alone. 10,000 is CI_SEED_COUNT in crates/cluster/raft/src/seeds/mod.rs.
     SEEDS=10000 must_test run_built crates/cluster/raft aryavarth_raft no_seed_breaks_a_guarantee
 }
 

@@ -4,8 +4,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 /// The counter with which one thread proves its progress.
 ///
-/// A loop calls [`advance`](Progress::advance) in each round, and must wake up several times a second. An
-/// occasional operation instead holds the guard of [`begin`](Progress::begin) while it runs.
+/// A loop calls [`advance`](Progress::advance) in each round, and must wake up several times a
+/// second. An occasional operation instead holds the guard of [`begin`](Progress::begin) while it
+/// runs.
 #[derive(Debug, Default)]
 pub struct Progress {
     steps: AtomicU64,

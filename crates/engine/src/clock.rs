@@ -55,7 +55,8 @@ const WORTH_RECORDING: u64 = 100;
 pub struct ClockRecord {
     /// The time on the expiry clock, or a time up to [`LEAD`] ahead of it.
     pub time: UnixMillis,
-    /// Milliseconds by which the expiry clock was ahead of the wall clock; negative if it was behind.
+    /// Milliseconds by which the expiry clock was ahead of the wall clock; negative if it was
+    /// behind.
     pub deviation: i64,
 }
 

@@ -229,7 +229,8 @@ pub enum Error {
         /// A description of the failure that first stopped writes.
         cause: String,
     },
-    /// The store was opened with [`StoreAccess::ReadOnly`](crate::StoreAccess). Open it for writing.
+    /// The store was opened with [`StoreAccess::ReadOnly`](crate::StoreAccess). Open it for
+    /// writing.
     #[error("the store in {path} was opened read-only; open it for writing to change it")]
     ReadOnly {
         /// The store's directory.

@@ -79,8 +79,8 @@ impl RecordKind {
     }
 }
 
-/// A pointer from a [`Deadline`](RecordKind::Deadline) record to the older record that holds the key's
-/// value.
+/// A pointer from a [`Deadline`](RecordKind::Deadline) record to the older record that holds the
+/// key's value.
 ///
 /// ```text
 ///  0             8            16           24            32
@@ -493,8 +493,8 @@ impl Header {
     /// Verifies the checksum and returns the record at the start of `bytes`.
     ///
     /// # Errors
-    /// Returns [`RecordDecodeError::Short`] if the record is truncated, or [`RecordDecodeError::Checksum`] if the
-    /// checksum does not match.
+    /// Returns [`RecordDecodeError::Short`] if the record is truncated, or
+    /// [`RecordDecodeError::Checksum`] if the checksum does not match.
     #[inline]
     pub fn check<'a>(
         &self,

@@ -29,8 +29,8 @@ pub struct Event {
     pub needs: &'static [&'static str],
     pub action: Action,
     pub own_keys: SiteOnlyKeys,
-    /// Whether the fixed seeds of CI draw the event without `--event`. Adding an event to their choice
-    /// would change all of their scripts, including those that have found faults.
+    /// Whether the fixed seeds of CI draw the event without `--event`. Adding an event to their
+    /// choice would change all of their scripts, including those that have found faults.
     pub is_in_fixed_seeds: bool,
 }
 

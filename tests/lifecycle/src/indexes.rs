@@ -111,8 +111,8 @@ impl Indexes {
         world.site.endpoint().connect()?.pipeline_ok(&commands).map(drop)
     }
 
-    /// Compares search results with a scan of the model. Call this after `TestEnvironment::check`, which
-    /// waits for imminent deadlines to pass.
+    /// Compares search results with a scan of the model. Call this after `TestEnvironment::check`,
+    /// which waits for imminent deadlines to pass.
     pub fn check(&mut self, world: &TestEnvironment<'_>, step: &Step) -> Result {
         if step.lines.iter().any(|line| line.contains("FLUSH")) {
             define(world, &["FT._DROPINDEXIFX changing"])?;

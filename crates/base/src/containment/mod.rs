@@ -3,10 +3,10 @@
 //!
 //! A panic may leave shared state inconsistent, so exiting is normally the only safe response.
 //! However, a bug in a single command or query would then let one request take down the server.
-//! Work whose effects can be discarded therefore runs inside `contain_panic`, which catches the panic.
-//! For example, if a command panics halfway through, its writes are rolled back and only its client
-//! receives an error. When such work calls back into the store, panics are fatal again for the
-//! duration of the call.
+//! Work whose effects can be discarded therefore runs inside `contain_panic`, which catches the
+//! panic. For example, if a command panics halfway through, its writes are rolled back and only its
+//! client receives an error. When such work calls back into the store, panics are fatal again for
+//! the duration of the call.
 //!
 //! ```text
 //!  request ─▶ contain_panic ─▶ command, query, index, Lua ─▶ without_containment ─▶ store, write path, Raft
@@ -115,11 +115,12 @@ pub fn without_containment<R>(call: impl FnOnce() -> R) -> R {
     uncontained_read(|_| call())
 }
 
-/// Like [`without_containment`], but for a read that passes a record to a callback. The `CallerContainment` argument
-/// lets the callback run as contained work again.
+/// Like [`without_containment`], but for a read that passes a record to a callback. The
+/// `CallerContainment` argument lets the callback run as contained work again.
 #[inline(always)]
 pub fn uncontained_read<R>(read: impl FnOnce(CallerContainment) -> R) -> R {
-    // If the read panics, the state stays `Fatal`, which tells `contain_panic` not to swallow the panic.
+    // If the read panics, the state stays `Fatal`, which tells `contain_panic` not to swallow the
+    // panic.
     let outer = enter(State::Fatal);
     #[cfg(feature = "simulation")]
     if outer != State::Fatal {

@@ -305,8 +305,8 @@ impl LocalShards {
         shards.filter(|shard| self.get(*shard).lease().is_some())
     }
 
-    /// Returns the numbers of the shards whose local replicas have [diverged](LocalShard::is_divergent)
-    /// from the majority.
+    /// Returns the numbers of the shards whose local replicas have
+    /// [diverged](LocalShard::is_divergent) from the majority.
     pub(crate) fn divergent_shards(&self) -> impl Iterator<Item = u16> + '_ {
         let most = self.slots.most().map_or(0, |most| most.get());
         (META_GROUP.0..=most).filter(|number| self.get(ShardId(*number)).is_divergent())

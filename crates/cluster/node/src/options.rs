@@ -128,8 +128,8 @@ impl ClusterOptions {
         })
     }
 
-    /// Reads the secret file again, and uses its secrets for new connections. If the file is invalid,
-    /// logs the reason and keeps the current secrets.
+    /// Reads the secret file again, and uses its secrets for new connections. If the file is
+    /// invalid, logs the reason and keeps the current secrets.
     pub fn reload_secret(&self, path: &Path) {
         match read_secret(path) {
             Ok(secret) => {

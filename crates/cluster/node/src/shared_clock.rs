@@ -95,7 +95,8 @@ impl PeerReading {
     }
 }
 
-/// Returns the milliseconds by which the shared clock is ahead of each known wall clock, including this host's.
+/// Returns the milliseconds by which the shared clock is ahead of each known wall clock, including
+/// this host's.
 fn deviations<'a>(others: impl Iterator<Item = &'a PeerReading>, own: i64) -> Vec<i64> {
     others.filter_map(PeerReading::deviation).chain([own]).collect()
 }
@@ -303,8 +304,9 @@ impl SharedClock {
 
     /// Returns the milliseconds by which the wall clock of each node is ahead of this clock.
     ///
-    /// A clock that is not set yet continues from what the wall clock showed when the process started.
-    /// If the wall clock was corrected since then, for example by NTP, only these offsets show it.
+    /// A clock that is not set yet continues from what the wall clock showed when the process
+    /// started. If the wall clock was corrected since then, for example by NTP, only these offsets
+    /// show it.
     ///
     /// Nodes whose clock is set are left out. They report their wall clock relative to the shared
     /// time, which this node does not know yet.

@@ -53,8 +53,8 @@ impl Follower {
         self.seen_at = Some(now);
     }
 
-    /// Records that the follower accepted an idle [renewal](crate::LeaseRenewal). Unlike a heartbeat
-    /// response, this does not confirm pending reads.
+    /// Records that the follower accepted an idle [renewal](crate::LeaseRenewal). Unlike a
+    /// heartbeat response, this does not confirm pending reads.
     pub fn record_renewal(&mut self, sent: Time, seen: Time, lease: Duration) {
         if sent >= self.added_at && Some(sent) > self.promised_at {
             (self.promised_at, self.seen_at) = (Some(sent), self.seen_at.max(Some(seen)));

@@ -4,17 +4,17 @@
 //!  Raft ── all entries applied and acknowledged ──▶ IdleMember ── any other input, or silence ──▶ Raft
 //! ```
 //!
-//! In an idle group, every heartbeat is identical and only updates a few timestamps. An [`IdleMember`]
-//! holds those timestamps, so that a node can track all of its idle groups in one small table. A
-//! heartbeat in this mode is called a *renewal*. It identifies the group's state only by the last
-//! log entry, whose term is the leader's term.
+//! In an idle group, every heartbeat is identical and only updates a few timestamps. An
+//! [`IdleMember`] holds those timestamps, so that a node can track all of its idle groups in one
+//! small table. A heartbeat in this mode is called a *renewal*. It identifies the group's state
+//! only by the last log entry, whose term is the leader's term.
 //!
 //! Each member becomes idle and wakes up independently of the others. This is safe because a
 //! follower that rejects a renewal does not extend the lease.
 //!
 //! # What the caller must guarantee
-//! - Before passing any input to the member, the caller must call [`Raft::merge_idle_state`] and drop the
-//!   [`IdleMember`].
+//! - Before passing any input to the member, the caller must call [`Raft::merge_idle_state`] and
+//!   drop the [`IdleMember`].
 
 use std::time::Duration;
 
@@ -73,8 +73,8 @@ impl IdleMember {
         self.last
     }
 
-    /// Returns the followers to which the leader sends a [`LeaseRenewal`] after every tick. The slice is
-    /// empty on a follower.
+    /// Returns the followers to which the leader sends a [`LeaseRenewal`] after every tick. The
+    /// slice is empty on a follower.
     pub fn contacts(&self) -> &[FollowerContact] {
         match &self.part {
             IdleRole::Leader { contacts, .. } => contacts,
@@ -120,8 +120,8 @@ impl IdleMember {
         agrees
     }
 
-    /// Records that a follower accepted a renewal, like [`Raft::record_renewal_ack`]. Returns false if the
-    /// member must wake up to handle it, as when an unreachable follower has come back.
+    /// Records that a follower accepted a renewal, like [`Raft::record_renewal_ack`]. Returns false
+    /// if the member must wake up to handle it, as when an unreachable follower has come back.
     pub fn record_renewal_ack(
         &mut self,
         follower: NodeId,

@@ -42,8 +42,8 @@
 //! - Writes are performed in order, so that after a crash the disk contains a prefix of them.
 //! - The clock is monotonic, and the clock rates of any two nodes differ by at most 10%.
 //! - A response is always passed together with the [`RequestTicket`] of its request.
-//! - Every request made for a [`ReplicationTask`] is completed with a response. If the request times out,
-//!   the caller passes [`Response::Refused`].
+//! - Every request made for a [`ReplicationTask`] is completed with a response. If the request
+//!   times out, the caller passes [`Response::Refused`].
 //!
 //! The network may lose, delay, reorder and duplicate requests and responses.
 

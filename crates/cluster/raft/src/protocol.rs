@@ -120,8 +120,8 @@ pub enum Response {
     /// The heartbeat renewed the lease, but the follower has not yet persisted the commit of a
     /// configuration.
     Syncing,
-    /// The entries have arrived, but the receiver has no disk space for them yet. The leader sends them
-    /// again after the next heartbeat, and does not count this as a failure of the network.
+    /// The entries have arrived, but the receiver has no disk space for them yet. The leader sends
+    /// them again after the next heartbeat, and does not count this as a failure of the network.
     Deferred,
     /// The receiver cannot handle the request at this time. The caller also uses this response to
     /// report a failed request.
@@ -225,7 +225,8 @@ pub enum Write<D> {
     TruncateAfter(Option<EntryId>),
     /// Removes all entries up to and including the given one, which has already been applied.
     Purge(EntryId),
-    /// Apply all entries up to this one, then call [`Raft::mark_applied`](crate::Raft::mark_applied).
+    /// Apply all entries up to this one, then call
+    /// [`Raft::mark_applied`](crate::Raft::mark_applied).
     Commit(EntryId),
     /// Make all earlier writes durable, then call [`Raft::mark_synced`](crate::Raft::mark_synced).
     Sync(WriteCount),

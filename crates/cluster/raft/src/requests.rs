@@ -204,8 +204,8 @@ impl<D: Clone> Raft<D> {
     /// Starts installing a snapshot up to `base` once all of its records have arrived. Returns
     /// false if the log already contains `base`, in which case the caller keeps the log.
     ///
-    /// Otherwise, the caller must wait until all [writes](Raft::write_count) are synced, clear the log
-    /// on disk, and call [`finish_install`](Raft::finish_install).
+    /// Otherwise, the caller must wait until all [writes](Raft::write_count) are synced, clear the
+    /// log on disk, and call [`finish_install`](Raft::finish_install).
     ///
     /// # Errors
     /// Returns the same rejections as [`accept_snapshot`](Raft::accept_snapshot).

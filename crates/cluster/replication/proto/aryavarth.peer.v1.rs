@@ -228,7 +228,7 @@ pub struct SnapshotHead {
     /// The shards that had been split off this one by the base.
     #[prost(uint32, repeated, tag = "6")]
     pub split_off: ::prost::alloc::vec::Vec<u32>,
-    /// The same in all calls that send this snapshot.
+    /// Identifies the snapshot across all calls that send it.
     #[prost(fixed64, tag = "7")]
     pub id: u64,
 }
@@ -464,8 +464,8 @@ pub mod peer_client {
                 .insert(GrpcMethod::new("aryavarth.peer.v1.Peer", "Forward"));
             self.inner.unary(req, path, codec).await
         }
-        /// The same from somebody who is no node yet and would like to become one: cluster and node are 0 in
-        /// its headers, and the answer bears ours.
+        /// Like `Forward`, but from a process that has yet to join. The cluster and node ids are 0 in
+        /// its headers, and the response carries those of the receiver.
         pub async fn introduce(
             &mut self,
             request: impl tonic::IntoRequest<super::ForwardRequest>,
@@ -553,8 +553,8 @@ pub mod peer_server {
             &self,
             request: tonic::Request<super::ForwardRequest>,
         ) -> std::result::Result<tonic::Response<super::ForwardReply>, tonic::Status>;
-        /// The same from somebody who is no node yet and would like to become one: cluster and node are 0 in
-        /// its headers, and the answer bears ours.
+        /// Like `Forward`, but from a process that has yet to join. The cluster and node ids are 0 in
+        /// its headers, and the response carries those of the receiver.
         async fn introduce(
             &self,
             request: tonic::Request<super::ForwardRequest>,

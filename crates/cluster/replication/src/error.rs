@@ -43,7 +43,8 @@ pub enum Error {
     /// The target did not take over leadership in time, so the old leader starts a new election.
     #[error("leadership transfer to node {node} timed out")]
     TransferTimedOut { node: NodeId },
-    /// The store failed, so the group has stopped on this node. Repair the disk and restart the node.
+    /// The store failed, so the group has stopped on this node. Repair the disk and restart the
+    /// node.
     #[error("the replica on this node has stopped: {cause}")]
     Fenced { cause: String },
     /// The group has stopped on this node because the disk is full. Reopen it once space is

@@ -332,8 +332,8 @@ impl Node {
         self.fetch_identity_padded(address, 0)
     }
 
-    /// Sends a [`fetch_identity`](Node::fetch_identity) with `padding` extra bytes. It uses a dedicated connection,
-    /// so that a lost packet does not delay other requests.
+    /// Sends a [`fetch_identity`](Node::fetch_identity) with `padding` extra bytes. It uses a
+    /// dedicated connection, so that a lost packet does not delay other requests.
     pub fn fetch_identity_padded<'a>(
         &'a self,
         address: &'a str,

@@ -1,8 +1,9 @@
 //! Tasks, timers, and a clock that keeps running while the machine is suspended.
 //!
 //! A leader's lease must expire even while its machine is suspended, because the other nodes may
-//! elect a new leader during that time. Tokio's clock stops during suspension, so [`BootInstant`] uses
-//! `CLOCK_BOOTTIME`, which does not. Timers still come from tokio, since a late timer is harmless.
+//! elect a new leader during that time. Tokio's clock stops during suspension, so [`BootInstant`]
+//! uses `CLOCK_BOOTTIME`, which does not. Timers still come from tokio, since a late timer is
+//! harmless.
 //!
 //! All tasks and blocking calls in this crate are started through this module, so that a simulation
 //! can give each node its own clock and run everything on one thread.

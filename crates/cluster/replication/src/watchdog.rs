@@ -1,25 +1,28 @@
 //! Detects that a server has stopped completing work although its process is alive.
 //!
-//! Heartbeats only prove that the thread which sends them runs. A worker can be stuck behind a lock, or
-//! `fdatasync` can hang, while the node keeps renewing its leases and so prevents a failover. Therefore every
-//! [`Activity`] on which writes or replies depend exposes a counter of completed steps, and the
-//! [`Watchdog`] samples these counters a few times a second. If a counter stands still for longer than the
-//! limit while work is due, the server is *stalled* until the counter moves again.
+//! Heartbeats only prove that the thread which sends them runs. A worker can be stuck behind a
+//! lock, or `fdatasync` can hang, while the node keeps renewing its leases and so prevents a
+//! failover. Therefore every [`Activity`] on which writes or replies depend exposes a counter of
+//! completed steps, and the [`Watchdog`] samples these counters a few times a second. If a counter
+//! stands still for longer than the limit while work is due, the server is *stalled* until the
+//! counter moves again.
 //!
 //! The watchdog only gives the verdict. Raft hands over leadership because of it (see
-//! `raft/stepping_down.rs`), heartbeats carry it into the cluster status, and the server reports it through
-//! `/readyz` and to the service manager.
+//! `raft/stepping_down.rs`), heartbeats carry it into the cluster status, and the server reports it
+//! through `/readyz` and to the service manager.
 //!
 //! Three kinds of delay are deliberately not stalls:
-//! - **Long commands and scripts** run on pools whose counters only measure whether work gets *started*.
-//! - **A pause of the whole process**, as during the migration of a virtual machine, also pauses the
-//!   sampling. The time between two samples counts for at most a sixth of the limit, so only a thread that
-//!   stands still while others run can reach the limit.
-//! - **The sync of a large write** is [given extra time](Watchdog::allow_for_sync) according to its size.
+//! - **Long commands and scripts** run on pools whose counters only measure whether work gets
+//!   *started*.
+//! - **A pause of the whole process**, as during the migration of a virtual machine, also pauses
+//!   the sampling. The time between two samples counts for at most a sixth of the limit, so only a
+//!   thread that stands still while others run can reach the limit.
+//! - **The sync of a large write** is [given extra time](Watchdog::allow_for_sync) according to its
+//!   size.
 //!
 //! # Invariants
-//! - Neither recording progress nor reading the verdict takes a lock, and sampling never waits for one,
-//!   because the stuck thread may hold any lock of the server.
+//! - Neither recording progress nor reading the verdict takes a lock, and sampling never waits for
+//!   one, because the stuck thread may hold any lock of the server.
 //! - The cost depends on the number of threads, but not on the number of shards or clients.
 
 use std::fmt;
@@ -44,8 +47,8 @@ const STANDALONE_LIMIT: Duration = Duration::from_secs(5);
 /// A stall must be observed in at least this many samples.
 const MIN_SAMPLES: u32 = 6;
 
-/// A kind of work that must keep completing. Later variants often wait for earlier ones, so the first
-/// stalled one is reported as the cause.
+/// A kind of work that must keep completing. Later variants often wait for earlier ones, so the
+/// first stalled one is reported as the cause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Activity {
@@ -190,7 +193,8 @@ impl Watchdog {
         }
     }
 
-    /// Watches a counter. `sample` returns its value, or `None` while no work is due. It must not block.
+    /// Watches a counter. `sample` returns its value, or `None` while no work is due. It must not
+    /// block.
     pub fn watch(&self, activity: Activity, sample: impl FnMut() -> Option<u64> + Send + 'static) {
         let sample = Box::new(sample);
         let watched =
@@ -255,7 +259,8 @@ impl Watchdog {
 
     fn publish(&self, watched: &[Watched]) {
         let before = self.stall();
-        // A thread that waits for the disk may reach the limit slightly before the disk itself does.
+        // A thread that waits for the disk may reach the limit slightly before the disk itself
+        // does.
         let slow = watched.iter().filter(|it| it.without_progress >= self.limit / 2);
         if let Some(cause) = slow.map(|it| it.activity).min() {
             self.cause.store(cause as usize, Ordering::Relaxed);

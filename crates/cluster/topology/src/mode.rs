@@ -1,11 +1,13 @@
 //! How clients and operators see a cluster.
 //!
-//! A replicated server consists of the same two kinds of Raft groups as a sharded cluster: the meta group, and one shard.
-//! Its operators should not have to know that, so messages call the shard "the data" and the meta group "the member list",
-//! and they omit the routine events of the meta group, such as its elections.
+//! A replicated server consists of the same two kinds of Raft groups as a sharded cluster: the meta
+//! group, and one shard. Its operators should not have to know that, so messages call the shard
+//! "the data" and the meta group "the member list", and they omit the routine events of the meta
+//! group, such as its elections.
 //!
-//! Code that has a topology takes the mode from there. Log lines and error texts are often written far from any
-//! topology, so they use [`Mode::for_current_process`], which the server program sets together with its log.
+//! Code that has a topology takes the mode from there. Log lines and error texts are often written
+//! far from any topology, so they use [`Mode::for_current_process`], which the server program sets
+//! together with its log.
 
 use std::sync::OnceLock;
 
@@ -37,7 +39,8 @@ impl Mode {
         MODE_OF_PROCESS.get().copied().unwrap_or_default()
     }
 
-    /// Sets the result of [`for_current_process`](Mode::for_current_process). Only the first call has an effect.
+    /// Sets the result of [`for_current_process`](Mode::for_current_process). Only the first call
+    /// has an effect.
     pub fn set_for_process(self) {
         MODE_OF_PROCESS.get_or_init(|| self);
     }
@@ -71,15 +74,18 @@ impl Mode {
     }
 }
 
-/// Returns the [name](Mode::group_display_name) of a group in the log and the errors of this process.
+/// Returns the [name](Mode::group_display_name) of a group in the log and the errors of this
+/// process.
 pub fn group_name(shard: ShardId) -> String {
     Mode::for_current_process().group_display_name(shard)
 }
 
-/// Logs a `tracing` event about a group, as in `log_group!(WARN, shard, %error, "replica not opened")`.
+/// Logs a `tracing` event about a group, as in
+/// `log_group!(WARN, shard, %error, "replica not opened")`.
 ///
-/// A sharded cluster adds the field `shard`. A replicated server adds nothing to the events of its data. It marks those of
-/// the meta group with `about="the member list"`, and logs them at `DEBUG` instead of `INFO`.
+/// A sharded cluster adds the field `shard`. A replicated server adds nothing to the events of its
+/// data. It marks those of the meta group with `about="the member list"`, and logs them at `DEBUG`
+/// instead of `INFO`.
 #[macro_export]
 macro_rules! log_group {
     ($level:ident, $shard:expr, $($event:tt)+) => {{

@@ -36,9 +36,9 @@ impl Checkpointer {
         self.write_during_maintenance(&mut self.maintenance.lock())
     }
 
-    /// Writes a checkpoint like [`write_in_background`](Checkpointer::write_in_background), for a caller that
-    /// already holds the maintenance lock. All records that the caller has copied must have been
-    /// applied to the index.
+    /// Writes a checkpoint like [`write_in_background`](Checkpointer::write_in_background), for a
+    /// caller that already holds the maintenance lock. All records that the caller has copied must
+    /// have been applied to the index.
     pub fn write_during_maintenance(&self, survivors: &mut CompactionWriter) -> Result<()> {
         let budget = self.options.compaction_budget / SHARE_OF_BUDGET;
         self.write_throttled(survivors, self.throttle(budget.max(1)).with_cpu_yielding(1.0))

@@ -106,12 +106,13 @@ impl Compactor {
         self.maintenance.try_lock().is_none()
     }
 
-    /// Blocks until the maintenance thread has made room for a write of `bytes`, until it has nothing
-    /// left to free, or until the request expires.
+    /// Blocks until the maintenance thread has made room for a write of `bytes`, until it has
+    /// nothing left to free, or until the request expires.
     pub fn await_room(&self, claim: SpaceClaim, bytes: u64) {
         let reserve = &self.segments.reserve;
         let deadline = self.segments.disk.monotonic() + REQUEST_TIMEOUT;
-        // The number of polls is limited as well, because the clock of a simulated disk may stand still.
+        // The number of polls is limited as well, because the clock of a simulated disk may stand
+        // still.
         for _ in 0..REQUEST_TIMEOUT.as_millis() / ROOM_POLL_INTERVAL.as_millis() {
             reserve.set_shares(self.segments.shares(0));
             // A running compaction holds space for its copies even if there is little garbage.

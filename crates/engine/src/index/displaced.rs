@@ -20,8 +20,8 @@
 //! - An entry that moves between a table and the displaced list is added to one before it is
 //!   removed from the other, both under the writer lock.
 //! - [`Index::len`] and [`Index::entries`] omit displaced entries.
-//! - Nothing is displaced while a snapshot or a [`DisplacementPause`] exists. Restoring an entry changes no
-//!   key, so it is not recorded in the snapshot history.
+//! - Nothing is displaced while a snapshot or a [`DisplacementPause`] exists. Restoring an entry
+//!   changes no key, so it is not recorded in the snapshot history.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -252,8 +252,8 @@ impl Index {
         self.displaced.restored.load(Ordering::SeqCst)
     }
 
-    /// Returns whether the tables have contained every key since [`restored_count`](Index::restored_count)
-    /// returned the given count.
+    /// Returns whether the tables have contained every key since
+    /// [`restored_count`](Index::restored_count) returned the given count.
     #[inline]
     fn was_complete_since(&self, restored: u64) -> bool {
         // The order of these loads matters, because restoring an entry increments the restore
@@ -315,8 +315,8 @@ impl Index {
 }
 
 impl IndexWriter<'_> {
-    /// Saves the entry for a [`displaceable_location`](Index::displaceable_location) `location` that the caller is
-    /// about to replace, and adds its memory usage to `bytes`.
+    /// Saves the entry for a [`displaceable_location`](Index::displaceable_location) `location`
+    /// that the caller is about to replace, and adds its memory usage to `bytes`.
     pub fn displace(&self, hash: KeyHash, key: &[u8], location: Location, bytes: &Arc<AtomicU64>) {
         let index = self.index;
         let displaced = &self.index.displaced;

@@ -124,7 +124,8 @@ impl IndexHistory {
         start
     }
 
-    /// Ends a snapshot, which allows [`free_unneeded`](IndexHistory::free_unneeded) to free the changes kept only for it.
+    /// Ends a snapshot, which allows [`free_unneeded`](IndexHistory::free_unneeded) to free the
+    /// changes kept only for it.
     pub fn end(&self, snapshot: u64) {
         let mut state = self.state();
         state.snapshots.retain(|(number, _)| *number != snapshot);

@@ -37,7 +37,8 @@ struct Writer {
 
 impl Writer {
     fn of(entries: &[Entry]) -> Writer {
-        let sizing = TableSizeSeries::of(TableNumber::all().next().expect("there is a first table"));
+        let sizing =
+            TableSizeSeries::of(TableNumber::all().next().expect("there is a first table"));
         let table = Arc::new(Table::new());
         let counts = TableOccupancy::default();
         let mut writer = Writer { table, counts, sizing, guard: pin() };

@@ -11,8 +11,8 @@
 //!              └ from here on it sees all changes
 //! ```
 //!
-//! If a batch changes several indexes, their overlays share a [`VisibilityGate`]. Readers ignore an overlay
-//! until its gate opens, and no table is modified before then.
+//! If a batch changes several indexes, their overlays share a [`VisibilityGate`]. Readers ignore an
+//! overlay until its gate opens, and no table is modified before then.
 //!
 //! # Invariants
 //! - An overlay is published and withdrawn under the writer lock, so an index has at most one.

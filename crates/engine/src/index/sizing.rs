@@ -63,8 +63,8 @@ impl TableSizeSeries {
         buckets.max(least)
     }
 
-    /// Returns a bucket count like [`buckets_for`](Self::buckets_for), but with a sixteenth of headroom so
-    /// that the table is not rebuilt again soon.
+    /// Returns a bucket count like [`buckets_for`](Self::buckets_for), but with a sixteenth of
+    /// headroom so that the table is not rebuilt again soon.
     pub fn buckets_with_headroom(self, entries: usize) -> usize {
         self.buckets_for(entries + entries / 16 + 1)
     }

@@ -3,9 +3,9 @@
 //!
 //! The index holds only 36 bits of each key's hash, so an overwrite would normally read the old
 //! record to confirm that it belongs to the same key, which may mean waiting for the disk. A blind
-//! write skips that read and keeps the old entry as [displaced](crate::index::DisplacedEntry) until its
-//! record is *verified*. Verification runs later and in log order, so that a few large reads cover
-//! many records.
+//! write skips that read and keeps the old entry as [displaced](crate::index::DisplacedEntry) until
+//! its record is *verified*. Verification runs later and in log order, so that a few large reads
+//! cover many records.
 //!
 //! ```text
 //!  set ─▶ one entry has the tag ─▶ displace it ····· later, in the order of the log ─▶ read its key

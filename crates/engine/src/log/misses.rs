@@ -44,7 +44,8 @@ pub enum DiskWait {
     /// Reads block for as long as the disk takes.
     Allowed,
     /// A read of a record that is not in memory fails with
-    /// [`Error::NotInMemory`](crate::Error::NotInMemory), and adds it to the [`CacheMisses`] of its thread.
+    /// [`Error::NotInMemory`](crate::Error::NotInMemory), and adds it to the [`CacheMisses`] of its
+    /// thread.
     Refused,
 }
 

@@ -9,9 +9,10 @@
 //!                                     └────────────── the reserve ───────────────┘
 //! ```
 //!
-//! Each write carries a [`SpaceClaim`], which determines how far into the reserve it may reach. Whether
-//! the write is accepted depends only on the *spare* space (the free space plus the reserve) and on
-//! the *garbage* that compaction can reclaim. No allowance is carried over between writes.
+//! Each write carries a [`SpaceClaim`], which determines how far into the reserve it may reach.
+//! Whether the write is accepted depends only on the *spare* space (the free space plus the
+//! reserve) and on the *garbage* that compaction can reclaim. No allowance is carried over between
+//! writes.
 //!
 //! # Invariants
 //! - The file contains no data. After a crash, it may be missing, shorter or longer.
@@ -57,9 +58,9 @@ pub const TOLERATED_TOMBSTONES: u64 = 256;
 const MAX_MARGIN: u64 = 1 << 30;
 /// Maximum size of the reserve file in bytes.
 const CAPACITY: u64 = 1 << 30;
-/// Time after which a [request for room](DiskReserve::request) expires. Without this limit, garbage that
-/// compaction cannot free would hold up all writers indefinitely. It is shorter than the time after
-/// which a server considers a waiting thread stalled.
+/// Time after which a [request for room](DiskReserve::request) expires. Without this limit, garbage
+/// that compaction cannot free would hold up all writers indefinitely. It is shorter than the time
+/// after which a server considers a waiting thread stalled.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How full the disk of a store is.
@@ -456,8 +457,8 @@ impl DiskReserve {
         if self.last_check().unmet_request.is_some() { DiskFullness::Backlogged } else { fullness }
     }
 
-    /// Returns the room for writes. While space is ample, this reuses the last measurement, which is
-    /// renewed whenever a segment grows.
+    /// Returns the room for writes. While space is ample, this reuses the last measurement, which
+    /// is renewed whenever a segment grows.
     pub fn recent_room(&self) -> Room {
         let room = self.last_check().room.filter(|_| self.is_ample.load(Ordering::Acquire));
         room.unwrap_or_else(|| self.current_room())
@@ -469,9 +470,9 @@ impl DiskReserve {
         self.last_check().room.expect("the disk has just been checked")
     }
 
-    /// Makes [`fullness`](DiskReserve::fullness) return [`DiskFullness::Backlogged`] until a write of `bytes`
-    /// fits, so that compaction runs and other writers wait. This replaces any earlier request, and
-    /// has no effect if compaction cannot make enough room.
+    /// Makes [`fullness`](DiskReserve::fullness) return [`DiskFullness::Backlogged`] until a write
+    /// of `bytes` fits, so that compaction runs and other writers wait. This replaces any earlier
+    /// request, and has no effect if compaction cannot make enough room.
     pub fn request(&self, claim: SpaceClaim, bytes: u64) {
         let until = self.disk.monotonic() + REQUEST_TIMEOUT;
         self.last_check().unmet_request = Some(RoomRequest { claim, bytes, until });

@@ -213,8 +213,8 @@ impl LeafEntries {
         near.or_else(|| best(length / 4, length - length / 4)).unwrap_or(middle)
     }
 
-    /// Chooses a split point like [`middle`](LeafEntries::middle), but avoids points whose separator
-    /// depends on an unreadable record.
+    /// Chooses a split point like [`middle`](LeafEntries::middle), but avoids points whose
+    /// separator depends on an unreadable record.
     ///
     /// # Errors
     /// Fails if every split point depends on an unreadable record.

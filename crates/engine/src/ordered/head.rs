@@ -26,7 +26,7 @@ const KEY_BYTES: usize = 22;
 /// The kind of data that a record contains, as indicated by its value tag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecordContent {
-    /// An ordinary value, which counts as one element and does not need a `EntryHead` in its leaf.
+    /// An ordinary value, which counts as one element and does not need an `EntryHead` in its leaf.
     Plain,
     Element,
     /// A block with the given number of elements. A malformed block with a count of zero is treated

@@ -93,8 +93,8 @@ pub fn load_into_cpu_cache(words: &[AtomicU64]) {
     words.iter().step_by(LINE).for_each(|word| _ = word.load(Relaxed));
 }
 
-/// Prefetches `words` into the CPU cache. Unlike [`load_into_cpu_cache`], this does not stall subsequent
-/// instructions.
+/// Prefetches `words` into the CPU cache. Unlike [`load_into_cpu_cache`], this does not stall
+/// subsequent instructions.
 #[inline]
 pub fn prefetch(words: &[AtomicU64]) {
     // Blocks are not aligned to cache lines, so the last word may fall in an additional line.

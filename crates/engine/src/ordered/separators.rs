@@ -163,8 +163,8 @@ impl<'a> Separators<'a> {
         self.past_equal_heads(first, wanted, key)
     }
 
-    /// The slow path of [`child_index_for`](Separators::child_index_for), which compares tails. `first` is the
-    /// first separator whose head equals that of `key`.
+    /// The slow path of [`child_index_for`](Separators::child_index_for), which compares tails.
+    /// `first` is the first separator whose head equals that of `key`.
     fn past_equal_heads(&self, first: usize, wanted: u64, key: &[u8]) -> usize {
         let rest = self.tail_of(key);
         let mut from = first;

@@ -101,8 +101,8 @@ impl<'a> TreeView<'a> {
         Some(Leaf::load(self.memory, node))
     }
 
-    /// Looks up as many as [`LOOKUP_BATCH_SIZE`] keys, advancing all lookups one level at a time so that
-    /// their cache misses overlap. Returns an empty vector if the tree is empty.
+    /// Looks up as many as [`LOOKUP_BATCH_SIZE`] keys, advancing all lookups one level at a time so
+    /// that their cache misses overlap. Returns an empty vector if the tree is empty.
     pub fn search_batch<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> Vec<LeafLookup<'a>> {
         let Some(top) = self.root.top else { return Vec::new() };
         let mut searches = Vec::with_capacity(LOOKUP_BATCH_SIZE);

@@ -90,8 +90,8 @@ impl ReplicatedLog {
     /// # Errors
     /// Returns [`Error::NoReplica`](crate::Error::NoReplica) if the replica has been removed. Also
     /// fails if an entry, or a record that may belong to one of its keys, cannot be read, in which
-    /// case [`hides_keys`](crate::KvStore::has_hidden_keys) becomes true. All earlier entries remain
-    /// applied, and the call can be retried.
+    /// case [`has_hidden_keys`](crate::KvStore::has_hidden_keys) becomes true. All earlier entries
+    /// remain applied, and the call can be retried.
     pub fn apply(&self, up_to: EntryIndex) -> Result<()> {
         let core = self.store.core();
         core.contents.check_open()?;

@@ -48,8 +48,9 @@ impl StoreContents {
         })
     }
 
-    /// Applies changes like [`apply`](StoreContents::apply), but allows a failed call to be retried. The
-    /// changes become visible atomically, and only the last change to each key takes effect.
+    /// Applies changes like [`apply`](StoreContents::apply), but allows a failed call to be
+    /// retried. The changes become visible atomically, and only the last change to each key takes
+    /// effect.
     ///
     /// # Errors
     /// Fails, leaving the index unchanged, if a record that may belong to one of the keys cannot be

@@ -53,8 +53,8 @@ impl OpenStoreId {
     }
 }
 
-/// A keyspace for [`WriteBatch::in_keyspace`]: a [`Keyspace`], a [`KvStore`] for its default keyspace,
-/// or the number of a keyspace in any store.
+/// A keyspace for [`WriteBatch::in_keyspace`]: a [`Keyspace`], a [`KvStore`] for its default
+/// keyspace, or the number of a keyspace in any store.
 #[derive(Clone, Copy, Debug)]
 pub struct BatchKeyspace {
     number: KeyspaceNumber,

@@ -284,7 +284,8 @@ impl KvStore {
         let segments = &core.contents.segments;
         if core.options.maintenance == Maintenance::Background {
             return match segments.reserve.fullness() {
-                // The reserve may only be lent to compaction, so updates should wait instead of failing.
+                // The reserve may only be lent to compaction, so updates should wait instead of
+                // failing.
                 DiskFullness::Exhausted if core.compactor.is_running() => DiskFullness::Backlogged,
                 fullness => fullness,
             };
@@ -309,8 +310,8 @@ impl KvStore {
     }
 
     /// Asks compaction to make room for a write of `bytes`, without waiting for it. The store is
-    /// [`DiskFullness::Backlogged`] until the write fits, for two seconds at most. This has no effect if
-    /// there is too little garbage, or no maintenance thread.
+    /// [`DiskFullness::Backlogged`] until the write fits, for two seconds at most. This has no
+    /// effect if there is too little garbage, or no maintenance thread.
     pub fn request_room(&self, claim: SpaceClaim, bytes: u64) {
         if self.core().options.maintenance == Maintenance::Background {
             self.contents().segments.reserve.request(claim, bytes);
@@ -318,8 +319,9 @@ impl KvStore {
         }
     }
 
-    /// [Requests room](KvStore::request_room), blocks until the request has ended, and returns whether
-    /// the write fits. The caller must not hold a reader, because compaction waits for readers.
+    /// [Requests room](KvStore::request_room), blocks until the request has ended, and returns
+    /// whether the write fits. The caller must not hold a reader, because compaction waits for
+    /// readers.
     pub fn await_room(&self, claim: SpaceClaim, bytes: u64) -> bool {
         if self.core().options.maintenance == Maintenance::Background {
             self.core().compactor.await_room(claim, bytes);

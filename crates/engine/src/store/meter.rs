@@ -1,5 +1,5 @@
-//! Reports every record that enters or leaves an index to a `RecordMeter`, so that a server can maintain
-//! its own running totals.
+//! Reports every record that enters or leaves an index to a `RecordMeter`, so that a server can
+//! maintain its own running totals.
 //!
 //! A meter is attached to a store that already contains data, so an *initial scan* (the "first
 //! count" in the diagram) works through the log in small steps and reports the existing records.
@@ -37,8 +37,8 @@ pub trait RecordMeter: Debug + Send + Sync {
     /// Returns whether the records of `keyspace` should be reported to this meter.
     fn covers(&self, keyspace: KeyspaceNumber) -> bool;
 
-    /// Returns the maximum length of a value with this tag for which [`weigh`](RecordMeter::weigh) needs
-    /// the value's contents.
+    /// Returns the maximum length of a value with this tag for which [`weigh`](RecordMeter::weigh)
+    /// needs the value's contents.
     fn longest_needed(&self, tag: ValueTag) -> usize;
 
     /// Computes a record's contribution to the totals. Must always return the same result for the

@@ -137,8 +137,8 @@ impl BatchWriter {
         self.write_conditionally_in_turn(&mut None, decide)
     }
 
-    /// Works like [`write_conditionally`](BatchWriter::write_conditionally) for a caller that may hold
-    /// exclusive write access in `turn`. That access is released if the write proceeds.
+    /// Works like [`write_conditionally`](BatchWriter::write_conditionally) for a caller that may
+    /// hold exclusive write access in `turn`. That access is released if the write proceeds.
     pub fn write_conditionally_in_turn<'o, W: AsRef<[Operation<'o>]>, D>(
         &self,
         turn: &mut Option<ExclusiveTurn<'_>>,
@@ -238,8 +238,8 @@ impl BatchWriter {
     /// Returns the newest entry for `key`, which may not be durable yet.
     ///
     /// # Errors
-    /// Fails like [`read`](StoreContents::read), or with [`Error::NoKeyspace`] if the keyspace does not
-    /// exist.
+    /// Fails like [`read`](StoreContents::read), or with [`Error::NoKeyspace`] if the keyspace does
+    /// not exist.
     pub fn newest_entry(&self, keyspace: &KeyspaceState, key: &[u8]) -> Result<Option<Entry>> {
         // Load the record into memory first, so that the lookup under the appender lock does not
         // make writers wait for the disk.

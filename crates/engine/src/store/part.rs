@@ -12,8 +12,8 @@ use crate::store::contents::{StoreContents, retry_if_file_gone};
 type Take<'t> = &'t mut dyn FnMut(&Record<'_>, usize);
 
 impl StoreContents {
-    /// Reads a key like [`read_at`](StoreContents::read_at_time), but passes only part of its value to
-    /// `take`. Returns whether the key exists.
+    /// Reads a key like [`read_at_time`](StoreContents::read_at_time), but passes only part of its
+    /// value to `take`. Returns whether the key exists.
     pub fn read_part(
         &self,
         (keyspace, key, part): (&KeyspaceState, &[u8], ValuePart<'_>),

@@ -101,8 +101,8 @@ pub fn find(
     Ok(PreviousRecord { hash, record, way: PathHint::UNKNOWN, is_blind: false })
 }
 
-/// Looks up as many as [`LOOKUP_BATCH_SIZE`](crate::ordered::LOOKUP_BATCH_SIZE) keys and appends the results to
-/// `found`. Only the keys in the first ordered keyspace are searched as a batch.
+/// Looks up as many as [`LOOKUP_BATCH_SIZE`](crate::ordered::LOOKUP_BATCH_SIZE) keys and appends
+/// the results to `found`. Only the keys in the first ordered keyspace are searched as a batch.
 pub fn find_batch(
     contents: &StoreContents,
     guard: &Guard,

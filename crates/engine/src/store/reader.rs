@@ -159,8 +159,8 @@ impl Reader<'_> {
         self.moment.set(None);
     }
 
-    /// Adds the records for `key` to this thread's [`CacheMisses`](crate::CacheMisses) if they are not in
-    /// memory. The check may require a system call.
+    /// Adds the records for `key` to this thread's [`CacheMisses`](crate::CacheMisses) if they are
+    /// not in memory. The check may require a system call.
     pub fn request_if_cold(&self, key: &[u8]) {
         self.keyspace.contents().request_if_cold(&self.keyspace.state, key, &self.guard);
     }

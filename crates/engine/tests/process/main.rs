@@ -1,5 +1,5 @@
-//! Tests that modify or measure process-wide state. Each one starts by calling [`lock_process`], so that
-//! they run one at a time.
+//! Tests that modify or measure process-wide state. Each one starts by calling [`lock_process`], so
+//! that they run one at a time.
 #![allow(clippy::unwrap_used, reason = "a test may stop at the first surprise")]
 #![allow(clippy::disallowed_methods, reason = "the tests look at files from outside")]
 

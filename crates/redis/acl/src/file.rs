@@ -108,9 +108,9 @@ impl AclStore {
         parse(&text, self.commands).map_err(|errors| FileError::Lines(path.to_owned(), errors))
     }
 
-    /// Returns whether parsing the user's [ACL line](User::to_acl_line) reproduces the same user. This can
-    /// fail because a pattern that ends in `)` may close its selector early, and because the
-    /// settings cannot represent an empty name.
+    /// Returns whether parsing the user's [ACL line](User::to_acl_line) reproduces the same user.
+    /// This can fail because a pattern that ends in `)` may close its selector early, and because
+    /// the settings cannot represent an empty name.
     pub fn user_round_trips(&self, user: &User) -> bool {
         let line = user.to_acl_line();
         let read = parse_line(&line, &UserSet::empty(), self.commands);

@@ -175,7 +175,8 @@ impl AclLog {
         self.entries.clear();
     }
 
-    /// Returns the number of denials for `reason` since the last [`reset_totals`](AclLog::reset_totals).
+    /// Returns the number of denials for `reason` since the last
+    /// [`reset_totals`](AclLog::reset_totals).
     pub fn denial_count(&self, reason: DenialReason) -> u64 {
         self.totals.get(&reason).copied().unwrap_or(0)
     }

@@ -372,8 +372,8 @@ impl Selector {
             && self.databases.is_superset_of(&other.databases)
     }
 
-    /// Returns the cost, in [steps](Pattern::estimated_steps), of matching a name of `length` bytes against
-    /// all key and channel patterns.
+    /// Returns the cost, in [steps](Pattern::estimated_steps), of matching a name of `length` bytes
+    /// against all key and channel patterns.
     pub fn match_cost(&self, length: usize) -> usize {
         let patterns = self.patterns.iter().map(|it| &it.pattern).chain(&self.channels);
         patterns.map(|pattern| pattern.estimated_steps(length)).sum()

@@ -179,7 +179,8 @@ impl AclStore {
         })
     }
 
-    /// Like [`acl_lines`](AclStore::acl_lines), but returns the users that are written to the node's files.
+    /// Like [`acl_lines`](AclStore::acl_lines), but returns the users that are written to the
+    /// node's files.
     pub fn saved_lines(&self, saved: UsersToSave) -> Vec<Vec<u8>> {
         self.saved(saved).users().map(User::to_acl_line).collect()
     }

@@ -21,8 +21,8 @@ pub enum JsonError {
     ManySteps,
     #[error("the result is too long: it has at most {} MiB", MAX_TEXT_LENGTH >> 20)]
     LongText,
-    /// The owner of the [`WorkBudget`](crate::WorkBudget) denied a request for time or memory. Only the
-    /// owner knows the reason.
+    /// The owner of the [`WorkBudget`](crate::WorkBudget) denied a request for time or memory. Only
+    /// the owner knows the reason.
     #[error("the work was refused")]
     Refused,
     #[error("recursion limit exceeded")]

@@ -9,8 +9,8 @@
 //! ```
 //!
 //! Clients control both the documents and the paths, so a short request could demand an enormous
-//! amount of work. The work is therefore charged to a [`WorkBudget`], which enforces fixed limits and
-//! requests time and memory from its owner.
+//! amount of work. The work is therefore charged to a [`WorkBudget`], which enforces fixed limits
+//! and requests time and memory from its owner.
 
 #![allow(missing_docs, reason = "only crates of this workspace use it")]
 

@@ -89,8 +89,8 @@ impl CommittedElements<'_> {
         self.read_with_editor(None, changed, read)
     }
 
-    /// Like [`read`](CommittedElements::read), but caches the last block read in `editor`, for a command
-    /// that may modify it next.
+    /// Like [`read`](CommittedElements::read), but caches the last block read in `editor`, for a
+    /// command that may modify it next.
     #[inline]
     pub fn read_with_editor<T>(
         &self,

@@ -37,7 +37,8 @@ pub trait Cluster: Send + Sync {
     /// example because its lease has expired.
     fn is_hindered(&self, shard: ShardId) -> bool;
 
-    /// Returns whether this node leads `shard` and no majority of its replicas has ample disk space.
+    /// Returns whether this node leads `shard` and no majority of its replicas has ample disk
+    /// space.
     fn is_short_of_space(&self, shard: ShardId) -> bool;
 
     /// Tries to stop this node from applying log entries of `shard`. Returns `None` if it has no

@@ -51,13 +51,14 @@ pub struct Data {
     pub(crate) eviction: Eviction,
     pub(crate) shutdown: Shutdown,
     pub(crate) host: Box<dyn Host>,
-    /// Number of announced changes to key locks. See [`lock_change_count`](Data::lock_change_count).
+    /// Number of announced changes to key locks. See
+    /// [`lock_change_count`](Data::lock_change_count).
     lock_changes: AtomicU64,
     /// The change stream, or `None` if the store has no keyspace for it.
     changes: Option<Arc<ChangeStream>>,
     is_sharded: bool,
     /// The latest range of sequence numbers without changes to client data. See
-    /// [`unchanged`](crate::bookkeeping::unchanged_sequence_range).
+    /// [`unchanged_sequence_range`](crate::bookkeeping::unchanged_sequence_range).
     pub(crate) unchanged: Mutex<Range<u64>>,
     /// Number of times a medium-sized record was copied because its key was renamed or given a new
     /// deadline.
@@ -321,9 +322,9 @@ impl Data {
         outcomes.failure(batch.number).map_or(Ok(()), Err)
     }
 
-    /// Waits until `batch` has committed and its queue can accept the next one. Work that proposes many
-    /// batches calls this between them, so that it obeys backpressure and lets compaction catch up on a
-    /// full disk.
+    /// Waits until `batch` has committed and its queue can accept the next one. Work that proposes
+    /// many batches calls this between them, so that it obeys backpressure and lets compaction
+    /// catch up on a full disk.
     ///
     /// # Errors
     /// Returns the error of the batch if it did not commit.
@@ -342,8 +343,9 @@ impl Data {
         self.store.failure().is_some()
     }
 
-    /// Returns a counter that grows while the calling thread waits for a commit. The watchdog adds it to
-    /// the progress of that thread, because a wait for slow followers is not a stall of this node.
+    /// Returns a counter that grows while the calling thread waits for a commit. The watchdog adds
+    /// it to the progress of that thread, because a wait for slow followers is not a stall of this
+    /// node.
     pub fn commit_polls_of_this_thread() -> Arc<AtomicU64> {
         COMMIT_POLLS.with(Arc::clone)
     }

@@ -53,14 +53,15 @@ pub enum CommandError {
     /// The key holds a value of a different type than the command needs.
     #[error("WRONGTYPE Operation against a key holding the wrong kind of value")]
     WrongType,
-    /// No leader of the keys' shard was found in time. The command had no effect and may be retried.
+    /// No leader of the keys' shard was found in time. The command had no effect and may be
+    /// retried.
     #[error(
         "CLUSTERDOWN No leader of the key's shard is known here: less than a majority of its \
          replicas can be reached"
     )]
     NoLeader,
-    /// Contained work has panicked. The command may have made only some of its writes, so its script
-    /// or transaction is always rolled back.
+    /// Contained work has panicked. The command may have made only some of its writes, so its
+    /// script or transaction is always rolled back.
     #[error(transparent)]
     Panicked(#[from] Panicked),
     /// A search has exceeded its timeout, on this node or on another one.

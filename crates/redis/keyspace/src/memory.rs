@@ -63,7 +63,8 @@ impl ClientMemory {
     }
 
     /// Asks the budget for `bytes` for one request, whose buffer may already be part of the total.
-    /// Returns whether they exceed the default limit now, but the server may still make room for them.
+    /// Returns whether they exceed the default limit now, but the server may still make room for
+    /// them.
     pub(crate) fn request_memory(&self, buffer: usize, bytes: usize) -> bool {
         let total = self.total_bytes().max(buffer).saturating_add(bytes);
         self.record_demand(total);
@@ -213,7 +214,8 @@ impl MemoryCharge<'_> {
         self.taken
     }
 
-    /// Releases everything charged since [`charged_bytes`](MemoryCharge::charged_bytes) returned `kept`.
+    /// Releases everything charged since [`charged_bytes`](MemoryCharge::charged_bytes) returned
+    /// `kept`.
     pub fn shrink_to(&mut self, kept: usize) {
         let freed = self.taken.saturating_sub(kept);
         self.budget.used.fetch_sub(freed, Ordering::Relaxed);
@@ -261,8 +263,8 @@ impl MeteredMemory<'_> {
         self.reserve_total(total)
     }
 
-    /// Like [`reserve`](MeteredMemory::reserve), but takes the `total` number of bytes that the command
-    /// will use.
+    /// Like [`reserve`](MeteredMemory::reserve), but takes the `total` number of bytes that the
+    /// command will use.
     #[inline]
     pub fn reserve_total(&mut self, total: usize) -> bool {
         let fits = total <= self.covered || self.charge.try_charge(total - self.covered);

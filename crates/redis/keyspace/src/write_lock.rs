@@ -1,5 +1,5 @@
-//! Acquires and releases [write locks](aryavarth_write_path::KeyLocks) on keys, for threads other than
-//! workers.
+//! Acquires and releases [write locks](aryavarth_write_path::KeyLocks) on keys, for threads other
+//! than workers.
 
 use std::sync::Arc;
 use std::time::Duration;

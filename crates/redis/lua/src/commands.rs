@@ -31,7 +31,7 @@ use crate::strings::{push_text, text_at};
 const FUNCTIONS: [(&str, lua_CFunction); 3] =
     [("call", call), ("pcall", call_and_catch), ("acl_check_cmd", check_permission)];
 
-/// Index of the upvalue that points to the [`ScriptState`] state.
+/// Index of the upvalue that points to the [`ScriptState`].
 const SHARED: c_int = ffi::lua_upvalueindex(1);
 /// Steps of work charged for each command call. Counting instructions is not enough, because Lua
 /// can make many calls without executing any, as in `table.sort(list, redis.call)`.

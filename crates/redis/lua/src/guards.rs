@@ -55,7 +55,7 @@ const LOWEST_POSITION: i64 = -1000;
 
 /// Index of the guard's upvalue that holds the original Lua function.
 const ORIGINAL: c_int = ffi::lua_upvalueindex(1);
-/// Index of the guard's upvalue that points to the [`ScriptState`] state.
+/// Index of the guard's upvalue that points to the [`ScriptState`].
 pub(crate) const SHARED: c_int = ffi::lua_upvalueindex(2);
 
 /// Wraps the built-in function `original` in `guard`. `shared` must outlive all script execution.
@@ -100,8 +100,8 @@ pub(crate) unsafe fn install_interrupt_hook(state: *mut lua_State) {
 /// The instruction-count hook, which enforces the time and memory limits. Once the script is
 /// stopped, every call raises an error, and the guards re-raise it if the script catches it.
 unsafe extern "C-unwind" fn check(state: *mut lua_State, _: *mut ffi::lua_Debug) {
-    // SAFETY: the caller of `install_interrupt_hook` guaranteed that our allocator is installed, and no local needs
-    // dropping if a Lua error is raised.
+    // SAFETY: the caller of `install_interrupt_hook` guaranteed that our allocator is installed,
+    // and no local needs dropping if a Lua error is raised.
     unsafe {
         let shared = memory::script_state(state);
         if shared.charge_instructions(ffi::lua_gethookcount(state) as usize) {
@@ -262,8 +262,9 @@ pub(crate) unsafe extern "C-unwind" fn guarded_coroutine_wrap(state: *mut lua_St
 }
 
 unsafe extern "C-unwind" fn resume_wrapped(state: *mut lua_State) -> c_int {
-    // SAFETY: Lua calls this with the upvalues set by `guarded_coroutine_wrap`, and no local needs dropping. The
-    // coroutine is the first upvalue, which is where the original function expects it.
+    // SAFETY: Lua calls this with the upvalues set by `guarded_coroutine_wrap`, and no local needs
+    // dropping. The coroutine is the first upvalue, which is where the original function expects
+    // it.
     unsafe {
         let shared_state = ffi::lua_upvalueindex(3);
         charge_steps(state, shared_state, STEPS_PER_RESUME);

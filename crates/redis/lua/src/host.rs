@@ -9,8 +9,8 @@ use crate::random::Random;
 
 /// Executes commands on behalf of a script, and decides how long the script may run.
 pub trait Host {
-    /// Runs a command and writes its reply or error. A [truncated](Reply::is_truncated) reply is never
-    /// passed to the script.
+    /// Runs a command and writes its reply or error. A [truncated](Reply::is_truncated) reply is
+    /// never passed to the script.
     fn call(&mut self, words: &OwnedRequest, reply: &mut Reply<'_>);
 
     /// Returns whether the user is permitted to run a command, or `None` if the command does not
@@ -70,7 +70,8 @@ impl HostSlot {
     /// Stores `host` in the slot for the duration of `run`.
     pub(crate) fn lend<R>(&self, host: &mut dyn Host, run: impl FnOnce() -> R) -> R {
         let host = NonNull::from(host);
-        // SAFETY: only the lifetime changes. `ClearSlotGuard` empties the slot before the borrow ends.
+        // SAFETY: only the lifetime changes. `ClearSlotGuard` empties the slot before the borrow
+        // ends.
         let host = unsafe {
             std::mem::transmute::<NonNull<dyn Host + '_>, NonNull<dyn Host + 'static>>(host)
         };

@@ -168,7 +168,8 @@ impl MemoryTracker {
         result
     }
 
-    /// Returns the free blocks to the global allocator, so that they do not keep its heap from shrinking.
+    /// Returns the free blocks to the global allocator, so that they do not keep its heap from
+    /// shrinking.
     pub(crate) fn release_free_blocks(&self) {
         self.free.clear();
     }
@@ -294,8 +295,8 @@ pub(crate) unsafe fn install_allocator(
     let mut data = ptr::null_mut();
     // SAFETY: the caller guarantees that `state` is valid.
     let function = unsafe { ffi::lua_getallocf(state, &mut data) };
-    // SAFETY: the caller guarantees that `shared` outlives the allocator, and `ScriptState` is never
-    // borrowed mutably.
+    // SAFETY: the caller guarantees that `shared` outlives the allocator, and `ScriptState` is
+    // never borrowed mutably.
     unsafe { ffi::lua_setallocf(state, allocate, Rc::as_ptr(shared).cast_mut().cast()) };
     OriginalAllocator { state, function, data }
 }
@@ -308,8 +309,8 @@ pub(crate) unsafe fn script_state<'s>(state: *mut lua_State) -> &'s ScriptState 
     let mut data = ptr::null_mut();
     // SAFETY: the caller guarantees that `state` is valid.
     unsafe { ffi::lua_getallocf(state, &mut data) };
-    // SAFETY: `install_allocator` set the allocator's user data to a live `ScriptState`, which is never borrowed
-    // mutably.
+    // SAFETY: `install_allocator` set the allocator's user data to a live `ScriptState`, which is
+    // never borrowed mutably.
     unsafe { &*data.cast::<ScriptState>() }
 }
 
@@ -340,8 +341,8 @@ unsafe extern "C" fn allocate(
     old: usize,
     new: usize,
 ) -> *mut c_void {
-    // SAFETY: `install_allocator` registered this pointer to a live `ScriptState`, which is never borrowed
-    // mutably.
+    // SAFETY: `install_allocator` registered this pointer to a live `ScriptState`, which is never
+    // borrowed mutably.
     let memory = unsafe { &(*shared.cast::<ScriptState>()).memory };
     let block = NonNull::new(block.cast::<u8>());
     let old = if block.is_some() { old } else { 0 };

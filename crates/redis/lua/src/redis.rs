@@ -204,7 +204,8 @@ impl ScriptState {
         }
     }
 
-    /// Like [`charge_element`](ScriptState::charge_element), for an element that adds `more` bytes to the output.
+    /// Like [`charge_element`](ScriptState::charge_element), for an element that adds `more` bytes
+    /// to the output.
     pub(crate) fn charge_output(&self, written: usize, more: usize) -> Result<(), LimitExceeded> {
         let length = written.saturating_add(more);
         if self.memory.exceeds_allocation_limit(length) {

@@ -239,8 +239,8 @@ impl<'v> StackSlot<'v> {
     }
 
     pub fn type_name(self) -> &'static str {
-        // SAFETY: a `StackSlot` always refers to a value on the stack, and Lua's type names are static
-        // strings.
+        // SAFETY: a `StackSlot` always refers to a value on the stack, and Lua's type names are
+        // static strings.
         let name = unsafe { CStr::from_ptr(ffi::luaL_typename(self.stack.state, self.index)) };
         name.to_str().unwrap_or_default()
     }

@@ -62,8 +62,8 @@ pub(crate) unsafe extern "C-unwind" fn match_once(state: *mut lua_State) -> c_in
 /// # Safety
 /// The requirements of [`find`] apply.
 unsafe fn search(state: *mut lua_State, returns_place: bool) -> c_int {
-    // SAFETY: the caller has the upvalues set by `guards::wrap_with_guard`, and no local needs dropping
-    // if a Lua error is raised.
+    // SAFETY: the caller has the upvalues set by `guards::wrap_with_guard`, and no local needs
+    // dropping if a Lua error is raised.
     unsafe {
         let text = text_at(state, 1);
         let pattern = text_at(state, 2);

@@ -1,10 +1,12 @@
-//! Classifies the error replies of another server, so that callers can match on enums instead of text.
+//! Classifies the error replies of another server, so that callers can match on enums instead of
+//! text.
 //!
-//! The first word of an error reply is its code, which [`ErrorKind`] represents. Redis uses the same
-//! code for many unrelated errors, so [`ErrorReason`] also recognizes a few of them by their wording.
+//! The first word of an error reply is its code, which [`ErrorKind`] represents. Redis uses the
+//! same code for many unrelated errors, so [`ErrorReason`] also recognizes a few of them by their
+//! wording.
 //!
-//! A Lua script can return any error, even after it has written. The classification therefore proves
-//! nothing about the effects of a request that may have run a script.
+//! A Lua script can return any error, even after it has written. The classification therefore
+//! proves nothing about the effects of a request that may have run a script.
 
 use crate::ErrorReply;
 

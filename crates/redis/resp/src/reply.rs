@@ -146,7 +146,8 @@ impl<'a> Reply<'a> {
         Reply { out, protocol, most: most.max(1), budget: None, charged: 0, progress: None }
     }
 
-    /// Limits the buffer to roughly `most` bytes, as [`new_with_limit`](Reply::new_with_limit) does.
+    /// Limits the buffer to roughly `most` bytes, as [`new_with_limit`](Reply::new_with_limit)
+    /// does.
     #[inline(always)]
     pub fn with_max_length(self, most: usize) -> Reply<'a> {
         Reply { most: most.max(1), ..self }
@@ -206,9 +207,9 @@ impl<'a> Reply<'a> {
         self.most == 0
     }
 
-    /// Like [`is_truncated`](Reply::is_truncated), but first checks the length, because nulls and simple
-    /// strings are written unchecked. Commands call this to stop early when their reply is too
-    /// large.
+    /// Like [`is_truncated`](Reply::is_truncated), but first checks the length, because nulls and
+    /// simple strings are written unchecked. Commands call this to stop early when their reply is
+    /// too large.
     #[inline]
     pub fn check_overflow(&mut self) -> bool {
         self.is_truncated() || !self.check_room_for(0)

@@ -236,7 +236,8 @@ impl ReplyDecoder {
         Ok(None)
     }
 
-    /// Moves the rest of a string from `bytes` to `self.string`. Returns the string if it is complete.
+    /// Moves the rest of a string from `bytes` to `self.string`. Returns the string if it is
+    /// complete.
     fn take_string(&mut self, bytes: &mut &[u8]) -> Result<Option<Value>, ReplyError> {
         let Some(string) = &mut self.string else { return Ok(None) };
         let (part, rest) = bytes.split_at(string.missing.min(bytes.len()));

@@ -127,8 +127,8 @@ pub struct Decoder {
 }
 
 impl Decoder {
-    /// Parses the request at the beginning of `bytes`. After [`DecodeOutcome::Incomplete`], `bytes` must
-    /// begin with the same bytes as before.
+    /// Parses the request at the beginning of `bytes`. After [`DecodeOutcome::Incomplete`], `bytes`
+    /// must begin with the same bytes as before.
     pub fn decode(
         &mut self,
         bytes: &[u8],

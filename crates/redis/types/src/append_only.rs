@@ -104,7 +104,7 @@ impl<R: BufRead> AofCommandReader<R> {
     /// number of commands read, which is 0 at the end of the file.
     ///
     /// # Errors
-    /// Returns a [`AofReadError`] if the command cannot be read. The reader is unusable
+    /// Returns an [`AofReadError`] if the command cannot be read. The reader is unusable
     /// afterwards.
     pub fn read(&mut self, out: &mut Vec<u8>) -> Result<u64, AofReadError> {
         let mut commands = 0;

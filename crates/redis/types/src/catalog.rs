@@ -18,8 +18,8 @@ use crate::integer::parse_i64;
 use crate::packing::{read_bytes, read_length, write_varint};
 use crate::rdb::{self, DumpError};
 
-/// Maximum total [size](CatalogEntry::max_encoded_length) of the catalog entries in bytes. A restore has to fit them all
-/// into a single base64-encoded value.
+/// Maximum total [size](CatalogEntry::max_encoded_length) of the catalog entries in bytes. A
+/// restore has to fit them all into a single base64-encoded value.
 pub const MAX_BYTES: usize = MAX_VALUE_LENGTH / 2;
 
 const MAGIC: &[u8] = b"CAT1";

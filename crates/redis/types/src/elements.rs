@@ -64,8 +64,8 @@ pub const MIN_SPLIT_LENGTH: usize = 4 << 10;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[repr(u8)]
 pub enum CollectionPart {
-    /// A back-reference to the client's key, encoded by [`encode_owner`]. It is the only element without a
-    /// key suffix.
+    /// A back-reference to the client's key, encoded by [`encode_owner`]. It is the only element
+    /// without a key suffix.
     Owner = 0,
     /// Non-expiring hash fields, set members and sorted set members, keyed by [name](name_suffix).
     /// For a sorted set, the value is the member's score.
@@ -81,8 +81,8 @@ pub enum CollectionPart {
     /// Expiring hash fields, keyed by [name](name_suffix). Each value is prefixed with the field's
     /// [deadline](prefix_with_deadline).
     Expiring = 6,
-    /// An index of expiring hash fields, keyed by [deadline](prefix_with_deadline) and then by name. The
-    /// values are empty.
+    /// An index of expiring hash fields, keyed by [deadline](prefix_with_deadline) and then by
+    /// name. The values are empty.
     Deadlines = 7,
     /// The chunks of a [module-type](crate::module) value, keyed by [offset](position_suffix).
     Body = 8,
@@ -163,8 +163,8 @@ impl CollectionId {
         key
     }
 
-    /// Returns the fixed-length prefix of a [`named_element_key`](CollectionId::named_element_key). It includes the
-    /// name's hash, so it is almost always unique.
+    /// Returns the fixed-length prefix of a [`named_element_key`](CollectionId::named_element_key).
+    /// It includes the name's hash, so it is almost always unique.
     pub fn named_element_key_prefix(self, part: CollectionPart, name: &[u8]) -> [u8; KEY_OVERHEAD] {
         let mut start = [0; KEY_OVERHEAD];
         start[..PREFIX_LENGTH].copy_from_slice(&self.prefix(part));
@@ -216,15 +216,16 @@ impl CollectionId {
         key
     }
 
-    /// Returns the key and the value of the record that names `key` as the [owner](CollectionPart::Owner) of
-    /// this collection. It must be written in the same batch as the root.
+    /// Returns the key and the value of the record that names `key` as the
+    /// [owner](CollectionPart::Owner) of this collection. It must be written in the same batch as
+    /// the root.
     pub fn owner_record(self, keyspace: KeyspaceNumber, key: &[u8]) -> (Vec<u8>, Vec<u8>) {
         (self.element_key(CollectionPart::Owner, &[]), encode_owner(keyspace, key))
     }
 }
 
-/// Encodes a collection's [owner](CollectionPart::Owner) record, which holds the keyspace and key of its
-/// root.
+/// Encodes a collection's [owner](CollectionPart::Owner) record, which holds the keyspace and key
+/// of its root.
 pub fn encode_owner(keyspace: KeyspaceNumber, key: &[u8]) -> Vec<u8> {
     [&keyspace.0.to_be_bytes(), key].concat()
 }
@@ -264,7 +265,8 @@ pub fn prefix_with_deadline(deadline: UnixMillis, bytes: &[u8]) -> Vec<u8> {
     [&deadline.0.to_be_bytes(), bytes].concat()
 }
 
-/// Splits bytes encoded by [`prefix_with_deadline`] into the deadline and the field's name or value.
+/// Splits bytes encoded by [`prefix_with_deadline`] into the deadline and the field's name or
+/// value.
 pub fn split_deadline(bytes: &[u8]) -> Option<(UnixMillis, &[u8])> {
     let (deadline, rest) = bytes.split_first_chunk()?;
     Some((UnixMillis(u64::from_be_bytes(*deadline)), rest))

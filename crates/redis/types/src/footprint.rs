@@ -38,7 +38,8 @@ const LONGEST_PACKED: usize = 256 << 10;
 #[derive(Clone, Copy, Debug)]
 pub struct MeasuredValue<'a> {
     pub length: usize,
-    /// The value's contents, which may be omitted if the value is longer than [`max_inspected_length`].
+    /// The value's contents, which may be omitted if the value is longer than
+    /// [`max_inspected_length`].
     pub bytes: &'a [u8],
 }
 

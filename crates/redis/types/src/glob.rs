@@ -30,8 +30,8 @@
 //! segment. A `?` at either end of such a segment simply skips a byte.
 //!
 //! [`check`] limits the number of these elements, so that matching a client's pattern takes time
-//! linear in the input. [`Pattern::estimated_steps`] estimates that time for callers that match many patterns
-//! or long inputs.
+//! linear in the input. [`Pattern::estimated_steps`] estimates that time for callers that match
+//! many patterns or long inputs.
 
 use memchr::memmem;
 
@@ -46,7 +46,8 @@ const SHORT: usize = 32;
 /// The limit that [`check`] places on the total length of all inner segments that contain `?` or a
 /// character class.
 const MAX_SEARCHED_SETS: usize = 256;
-/// The fixed cost of one match in [steps](Pattern::estimated_steps), in addition to the cost per input byte.
+/// The fixed cost of one match in [steps](Pattern::estimated_steps), in addition to the cost per
+/// input byte.
 const STEPS_OF_CALL: usize = 64;
 /// Number of [steps](Pattern::estimated_steps) that take about a millisecond.
 pub const STEPS_PER_MILLISECOND: usize = 1 << 20;

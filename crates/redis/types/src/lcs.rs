@@ -51,7 +51,8 @@ pub struct Matches {
     pub length: u32,
 }
 
-/// Returns the length of the longest common subsequence. The inputs must have passed [`check_table_size`].
+/// Returns the length of the longest common subsequence. The inputs must have passed
+/// [`check_table_size`].
 ///
 /// # Errors
 /// Returns the error from `proceed` if it cancels the computation.

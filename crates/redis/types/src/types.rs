@@ -204,7 +204,8 @@ pub fn encoding(tag: ValueTag, bytes: &[u8]) -> Option<&'static str> {
 /// Unlike [`unpack`] followed by [`pack`], this does not allocate a string per element.
 ///
 /// # Errors
-/// Returns the first defect found. A root record or an unknown type gives [`ValueDefect::Malformed`].
+/// Returns the first defect found. A root record or an unknown type gives
+/// [`ValueDefect::Malformed`].
 pub fn validate_stored(tag: ValueTag, bytes: Vec<u8>) -> Result<Vec<u8>, ValueDefect> {
     match functions(tag, &bytes).ok_or(ValueDefect::Malformed)? {
         TypeFunctions::String => Ok(bytes),

@@ -146,8 +146,8 @@ impl SyncQueue {
             entries.operations += proposed.batch.len();
         }
         entries.waiting.push_back(entry);
-        // Read `quiet` under the lock, so that no wakeup is lost: `push_without_waking` checks the entries
-        // after decrementing it.
+        // Read `quiet` under the lock, so that no wakeup is lost: `push_without_waking` checks the
+        // entries after decrementing it.
         if self.quiet.load(Ordering::Relaxed) == 0 {
             self.changed.notify_one();
         }

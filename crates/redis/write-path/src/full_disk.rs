@@ -1,8 +1,8 @@
 //! How a write queue behaves while its disk is full.
 //!
-//! The store reserves some disk space, and each batch has a [`SpaceClaim`](aryavarth::SpaceClaim) on that
-//! reserve, which is the weakest claim among its commands. On a full disk, a queue changes its
-//! behavior in three ways:
+//! The store reserves some disk space, and each batch has a [`SpaceClaim`](aryavarth::SpaceClaim)
+//! on that reserve, which is the weakest claim among its commands. On a full disk, a queue changes
+//! its behavior in three ways:
 //!
 //! - Each command gets its own batch. Otherwise, a rejected `SET` would also fail another client's
 //!   `LPOP`, and many small removals could together exceed the reserve.

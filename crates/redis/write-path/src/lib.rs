@@ -115,7 +115,8 @@ pub struct WriteQueue {
     /// Notified when batches complete, and when a write lock is removed.
     changed: Condvar,
     outcomes: Arc<BatchOutcomes>,
-    /// Number of threads in [`WriteQueue::with_long_proposal`] that have yet to propose the open batch.
+    /// Number of threads in [`WriteQueue::with_long_proposal`] that have yet to propose the open
+    /// batch.
     long_proposals: AtomicUsize,
 }
 
@@ -426,8 +427,8 @@ impl QueueState {
         self.chain
     }
 
-    /// Returns whether [`begin_term`](QueueState::begin_term) was called for `term` and no batch has been rejected
-    /// since.
+    /// Returns whether [`begin_term`](QueueState::begin_term) was called for `term` and no batch
+    /// has been rejected since.
     pub fn is_in_term(&self, term: Term) -> bool {
         self.chain.term == term && self.chain_state == ChainState::Valid
     }

@@ -136,7 +136,8 @@ impl KeyLocks {
         count > 0
     }
 
-    /// Like [`must_wait_for_keys`](KeyLocks::must_wait_for_keys), for a command that may write any key.
+    /// Like [`must_wait_for_keys`](KeyLocks::must_wait_for_keys), for a command that may write any
+    /// key.
     pub fn must_wait_for_any_key(&mut self) -> bool {
         for lock in self.locks.iter_mut().filter(|lock| lock.is_held) {
             (lock.is_awaited, self.are_draining) = (true, true);

@@ -11,8 +11,8 @@
 //! Each write queue has its own waiters, protected by its lock, so a command that finds no data and
 //! then blocks cannot miss a write. Writes only have to check a table that is almost always empty.
 //!
-//! A wait list is grouped by what its commands [are waiting for](WaitCondition), so that a write reruns
-//! only the commands that it can satisfy:
+//! A wait list is grouped by what its commands [are waiting for](WaitCondition), so that a write
+//! reruns only the commands that it can satisfy:
 //!
 //! ```text
 //!  line of `s`:   Entries       XREAD 1, XREAD 5

@@ -160,8 +160,8 @@ impl Indexer {
         self.totals.memory.load(Ordering::Relaxed)
     }
 
-    /// Returns whether any index may currently be applying [backpressure](Indexer::throttle_deadline) to
-    /// writers.
+    /// Returns whether any index may currently be applying
+    /// [backpressure](Indexer::throttle_deadline) to writers.
     #[inline]
     pub fn may_throttle_writes(&self) -> bool {
         self.totals.may_slow_writers.load(Ordering::Relaxed)

@@ -94,8 +94,8 @@ impl Segment {
         Ok(())
     }
 
-    /// Verifies the checksums of a range of the segment's [bytes](Segment::file_bytes), even if they
-    /// were verified before.
+    /// Verifies the checksums of a range of the segment's [bytes](Segment::file_bytes), even if
+    /// they were verified before.
     pub fn verify(&self, mut range: Range<usize>) -> Result<()> {
         for file in &self.files {
             file.verify(range.clone())?;

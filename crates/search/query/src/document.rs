@@ -301,7 +301,8 @@ impl Schema {
 }
 
 impl Document {
-    /// Extracts a document like [`from_reader`](Document::from_reader), but from the content of a [`StoredDocument`] key.
+    /// Extracts a document like [`from_reader`](Document::from_reader), but from the content of a
+    /// [`StoredDocument`] key.
     pub fn from_content(
         schema: &Schema,
         key: &[u8],

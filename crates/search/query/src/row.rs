@@ -271,7 +271,8 @@ impl SearchResults {
         }
     }
 
-    /// Decodes results written by [`encode`](SearchResults::encode). Returns `None` for any other reply.
+    /// Decodes results written by [`encode`](SearchResults::encode). Returns `None` for any other
+    /// reply.
     pub fn decode(reply: aryavarth_resp::Value) -> Option<SearchResults> {
         let aryavarth_resp::Value::Array(parts) = reply else { return None };
         let mut parts = parts.into_iter();

@@ -130,8 +130,8 @@ impl VectorIndex {
         }
     }
 
-    /// Returns whether [`Self::run_maintenance_step`] has maintenance to perform. Always false before
-    /// [`Self::end_loading`].
+    /// Returns whether [`Self::run_maintenance_step`] has maintenance to perform. Always false
+    /// before [`Self::end_loading`].
     pub fn has_work(&self) -> bool {
         self.graph().is_some_and(Graph::has_work)
     }
@@ -181,8 +181,8 @@ impl VectorIndex {
         self.len() == 0
     }
 
-    /// Returns the number of vectors that [`Self::run_maintenance_step`] has not linked into the graph yet, and
-    /// that every search must scan.
+    /// Returns the number of vectors that [`Self::run_maintenance_step`] has not linked into the
+    /// graph yet, and that every search must scan.
     pub fn unlinked_count(&self) -> usize {
         self.graph().map_or(0, Graph::unlinked_count)
     }

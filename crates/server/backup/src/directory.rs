@@ -1,5 +1,5 @@
-//! Implements [`BackupStorage`] on a local directory. The files and subdirectories that it creates are
-//! accessible only to their owner.
+//! Implements [`BackupStorage`] on a local directory. The files and subdirectories that it creates
+//! are accessible only to their owner.
 #![allow(clippy::disallowed_methods, reason = "a backup is no part of the store")]
 
 use std::fs::{self, DirBuilder, File};

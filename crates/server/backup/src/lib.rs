@@ -15,8 +15,8 @@
 //! the first one and replays the changes made between 02:00 and 09:30.
 //!
 //! The crate treats commands as opaque bytes and never accesses a store. The server implements
-//! [`BackupSource`] to supply the data, and executes the commands that a [`RestorePlan`] replays. The
-//! command-line tool writes a [`OneOffBackup`], which has no log.
+//! [`BackupSource`] to supply the data, and executes the commands that a [`RestorePlan`] replays.
+//! The command-line tool writes a [`OneOffBackup`], which has no log.
 //!
 //! # Invariants
 //! - Each store writes only to the folder of its own [`History`], so it cannot damage the backups

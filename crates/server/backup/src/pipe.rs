@@ -1,5 +1,5 @@
-//! Forwards [`BackupStorage`] calls over pipes to another process, so that the CLI does not need to link
-//! an object storage client.
+//! Forwards [`BackupStorage`] calls over pipes to another process, so that the CLI does not need to
+//! link an object storage client.
 //!
 //! ```text
 //!  request   verb │ name │ content        each field: length u64, big-endian │ bytes
@@ -55,8 +55,8 @@ impl<R: Read + Send, W: Write + Send> BackupStorage for PipedStorage<R, W> {
     }
 }
 
-/// Serves requests from a [`PipedStorage`] until it closes the pipe. If the storage could not be opened,
-/// every request is answered with that error.
+/// Serves requests from a [`PipedStorage`] until it closes the pipe. If the storage could not be
+/// opened, every request is answered with that error.
 pub fn serve(
     storage: &Result<impl BackupStorage>,
     mut requests: impl Read,

@@ -63,8 +63,8 @@ impl RestorePlan {
     /// Plans a restore up to `until` from the objects in `catalog`.
     ///
     /// # Errors
-    /// Fails if the backups do not cover the target. [`RestorePoint::End`] also fails if a gap in a log
-    /// makes newer changes unreachable.
+    /// Fails if the backups do not cover the target. [`RestorePoint::End`] also fails if a gap in a
+    /// log makes newer changes unreachable.
     pub fn new(catalog: &Catalog, until: RestorePoint) -> Result<RestorePlan> {
         match until {
             RestorePoint::End if catalog.is_one_off() => {

@@ -7,8 +7,8 @@ use crate::plan::RestoreStep;
 use crate::{Archive, BackupEntry, Error, LogPart, RestorePlan, Result};
 
 impl RestorePlan {
-    /// Returns the [`ShardSnapshotInfo::settings`](crate::ShardSnapshotInfo::settings) that were saved with the plan's
-    /// newest full backup.
+    /// Returns the [`ShardSnapshotInfo::settings`](crate::ShardSnapshotInfo::settings) that were
+    /// saved with the plan's newest full backup.
     pub fn settings(&self, archive: &Archive) -> Result<String> {
         let newest = self.steps.iter().rev().find_map(|step| match step {
             RestoreStep::Full(full) => Some(full.name()),

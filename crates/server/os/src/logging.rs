@@ -102,8 +102,8 @@ struct QueuedWriter {
 }
 
 impl QueuedWriter {
-    /// Writes to the log file, or to the console if there is none or it cannot be opened. The file is opened
-    /// for each line, so that it can be rotated.
+    /// Writes to the log file, or to the console if there is none or it cannot be opened. The file
+    /// is opened for each line, so that it can be rotated.
     fn write_now(&self, line: &[u8]) -> io::Result<()> {
         match self.logfile.as_deref().map(open_log) {
             Some(Ok(mut file)) => file.write_all(line),

@@ -84,7 +84,8 @@ impl KeepAlive {
         Some(KeepAlive { interval: timeout / KEEP_ALIVES_PER_TIMEOUT, due_at: Duration::ZERO })
     }
 
-    /// Returns the longest time that may pass between two calls of [`send_if_due`](KeepAlive::send_if_due).
+    /// Returns the longest time that may pass between two calls of
+    /// [`send_if_due`](KeepAlive::send_if_due).
     pub fn interval(&self) -> Duration {
         self.interval
     }
@@ -107,8 +108,8 @@ pub enum ServiceState {
     Stopping,
 }
 
-/// Notifies the service manager, if there is one. Waits for at most a second, so that the notification is
-/// normally sent even if the process exits right afterwards.
+/// Notifies the service manager, if there is one. Waits for at most a second, so that the
+/// notification is normally sent even if the process exits right afterwards.
 pub fn notify(progress: ServiceState) {
     let states = match progress {
         ServiceState::Ready => vec![NotifyState::Ready],

@@ -118,8 +118,9 @@ impl LoadingState {
         begins
     }
 
-    /// Makes clients get `-LOADING` after the next call to [`update_client_access`](LoadingState::update_client_access),
-    /// regardless of the access level that it requests.
+    /// Makes clients get `-LOADING` after the next call to
+    /// [`update_client_access`](LoadingState::update_client_access), regardless of the access level
+    /// that it requests.
     pub fn withhold_dataset(&self) {
         self.is_withheld.store(true, Ordering::Relaxed);
     }
@@ -166,7 +167,8 @@ impl LoadingState {
         self.is_active.store(true, Ordering::Relaxed);
     }
 
-    /// Returns the flag that backs [`is_active`](LoadingState::is_active), for use by the change stream.
+    /// Returns the flag that backs [`is_active`](LoadingState::is_active), for use by the change
+    /// stream.
     pub fn active_flag(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.is_active)
     }

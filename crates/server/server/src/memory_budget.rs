@@ -1,8 +1,8 @@
 //! The one budget that divides the memory and the volume among the parts of the server.
 //!
 //! The kernel kills a process whose container is full, unless it can reclaim page cache. The heap
-//! cannot be reclaimed, and neither can [files in memory](crate::memory_files). So each limit on them
-//! is derived here, from one [`MemoryMeasurement`]:
+//! cannot be reclaimed, and neither can [files in memory](crate::memory_files). So each limit on
+//! them is derived here, from one [`MemoryMeasurement`]:
 //!
 //! ```text
 //!  memory  │ margin │ process, clients │ index │ files in memory │ record cache, page cache │
@@ -142,8 +142,8 @@ impl BudgetPlanner {
         }
     }
 
-    /// Returns the maximum number of entries in the index. It gets at most 70 % of the memory, because
-    /// recovery and `FLUSHALL` need the rest.
+    /// Returns the maximum number of entries in the index. It gets at most 70 % of the memory,
+    /// because recovery and `FLUSHALL` need the rest.
     fn index_entry_limit(&mut self, measured: &MemoryMeasurement) -> u64 {
         let MemoryMeasurement { usable, stats, .. } = *measured;
         // The index has priority over in-memory files, so the limit on live records falls as the
@@ -158,8 +158,8 @@ impl BudgetPlanner {
 }
 
 impl MemoryMeasurement {
-    /// Measures the process, as if it had an empty store and no clients. This reads several files of
-    /// the kernel, which is a noticeable part of an idle server's work.
+    /// Measures the process, as if it had an empty store and no clients. This reads several files
+    /// of the kernel, which is a noticeable part of an idle server's work.
     pub fn measure_process() -> MemoryMeasurement {
         MemoryMeasurement {
             usable: process::usable_memory(),
@@ -257,7 +257,8 @@ fn margin(usable: u64) -> u64 {
     MARGIN.max(usable / LEAST_PART)
 }
 
-/// Returns the bytes that a file outside of the store, such as an RDB file, may still take on a tmpfs.
+/// Returns the bytes that a file outside of the store, such as an RDB file, may still take on a
+/// tmpfs.
 pub(crate) fn available_tmpfs_bytes() -> u64 {
     let left = process::memory_left().unwrap_or(u64::MAX);
     // Reduce the margin when memory is low, so that a small store can still be saved after other

@@ -1,7 +1,7 @@
 //! The memory figures that `INFO memory`, `MEMORY STATS` and the metrics share.
 //!
-//! Monitoring compares `used_memory` with `maxmemory`, or else with the memory of the machine. Here,
-//! `maxmemory` limits data that is on disk, so `used_memory` is one of two quantities:
+//! Monitoring compares `used_memory` with `maxmemory`, or else with the memory of the machine.
+//! Here, `maxmemory` limits data that is on disk, so `used_memory` is one of two quantities:
 //!
 //! | | `used_memory` | the dataset in it | its peak |
 //! |---|---|---|---|
@@ -76,8 +76,8 @@ impl MemoryBreakdown {
     }
 }
 
-/// Samples the memory in use, to track the peak that `INFO` reports when `maxmemory` is not set. The
-/// server calls this several times a second.
+/// Samples the memory in use, to track the peak that `INFO` reports when `maxmemory` is not set.
+/// The server calls this several times a second.
 ///
 /// The buffers of clients can grow and shrink between two samples, so their highest total since the
 /// previous sample is used.
@@ -156,7 +156,8 @@ impl MemoryReport {
         self.resident.saturating_sub(self.mapped)
     }
 
-    /// Returns the part of [`unreclaimable_bytes`](MemoryReport::unreclaimable_bytes) that is not accounted for.
+    /// Returns the part of [`unreclaimable_bytes`](MemoryReport::unreclaimable_bytes) that is not
+    /// accounted for.
     pub fn fragmentation_bytes(&self) -> u64 {
         self.unreclaimable_bytes().saturating_sub(self.allocated)
     }

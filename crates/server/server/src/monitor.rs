@@ -1,12 +1,13 @@
 //! Connects the threads and the disk of a server to its [`Watchdog`], and the watchdog to systemd.
 //!
-//! Workers and the threads of Raft register their own counters. This module adds the counters that need
-//! to be sampled from outside, and runs two threads:
+//! Workers and the threads of Raft register their own counters. This module adds the counters that
+//! need to be sampled from outside, and runs two threads:
 //!
-//! - `aryavarth-watch` checks the watchdog, and sends systemd a keep-alive unless the server is stalled. It
-//!   takes no lock of the server and never touches the disk, so it keeps running during any stall.
-//! - `aryavarth-probe` writes and syncs one block each second. An idle server syncs nothing else, so
-//!   without this, a hung disk would only be noticed by the next client that writes.
+//! - `aryavarth-watch` checks the watchdog, and sends systemd a keep-alive unless the server is
+//!   stalled. It takes no lock of the server and never touches the disk, so it keeps running during
+//!   any stall.
+//! - `aryavarth-probe` writes and syncs one block each second. An idle server syncs nothing else,
+//!   so without this, a hung disk would only be noticed by the next client that writes.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -38,7 +39,8 @@ pub(crate) struct PeriodicThread {
 }
 
 impl PeriodicThread {
-    /// Starts a thread. `run` gets a function that sleeps for `interval`, and returns whether to continue.
+    /// Starts a thread. `run` gets a function that sleeps for `interval`, and returns whether to
+    /// continue.
     fn start(
         name: &str,
         interval: Duration,
@@ -88,14 +90,14 @@ pub(crate) fn start(server: &Server) -> io::Result<PeriodicThread> {
     })
 }
 
-/// Watches each thread of the node's runtime. If one of several is stuck within a task, the others keep
-/// sending heartbeats, although that task may be the one that writes the log of a shard.
+/// Watches each thread of the node's runtime. If one of several is stuck within a task, the others
+/// keep sending heartbeats, although that task may be the one that writes the log of a shard.
 fn watch_runtime(watchdog: &Watchdog, runtime: &tokio::runtime::Handle) {
     for thread in 0..runtime.metrics().num_workers() {
         let metrics = runtime.metrics();
         watchdog.watch(Activity::Replication, move || {
-            // The count is odd while the thread sleeps. A thread that never gets to sleep still publishes
-            // its busy time after every few dozen tasks.
+            // The count is odd while the thread sleeps. A thread that never gets to sleep still
+            // publishes its busy time after every few dozen tasks.
             let count = metrics.worker_park_unpark_count(thread);
             let busy = metrics.worker_total_busy_duration(thread).as_nanos() as u64;
             count.is_multiple_of(2).then_some(count.wrapping_add(busy))
@@ -130,8 +132,8 @@ pub(crate) fn start_disk_probe(server: &Arc<Server>) -> io::Result<PeriodicThrea
     })
 }
 
-/// Returns whether writes depend on syncs, and the disk is not already known to have failed. A failed
-/// disk is reported as such, and the server continues to answer reads.
+/// Returns whether writes depend on syncs, and the disk is not already known to have failed. A
+/// failed disk is reported as such, and the server continues to answer reads.
 fn needs_probe(server: &Server) -> bool {
     // A cluster node always syncs, regardless of its durability setting.
     let syncs = server.cluster.is_some() || server.log.durability.get() != Durability::Os;

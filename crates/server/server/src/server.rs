@@ -354,10 +354,12 @@ impl Server {
         }
     }
 
-    /// Returns the leader of a replicated server if `ROLE`, `INFO` and `HELLO` report to this client that its node follows one.
+    /// Returns the leader of a replicated server if `ROLE`, `INFO` and `HELLO` report to this
+    /// client that its node follows one.
     ///
-    /// At `forward-port` every node reports `master`, because some clients send no writes to a replica and a load balancer
-    /// may give them any node. While the whole server follows a Redis, it refuses writes, and reports the true roles.
+    /// At `forward-port` every node reports `master`, because some clients send no writes to a
+    /// replica and a load balancer may give them any node. While the whole server follows a Redis,
+    /// it refuses writes, and reports the true roles.
     pub(crate) fn reported_leader(&self, session: &Session) -> Option<FollowerStatus> {
         let replicated = self.replicated.as_ref()?;
         let is_master =
@@ -373,8 +375,8 @@ impl Server {
     pub(crate) fn record_error(&self, sender: RequestOrigin, error: &CommandError) {
         if sender == RequestOrigin::Server {
             self.stats.replication().add_failed_command();
-            // The replication link sees only the reply, and both must agree on whether the command is
-            // skipped. The error is therefore classified by its code instead of its variant.
+            // The replication link sees only the reply, and both must agree on whether the command
+            // is skipped. The error is therefore classified by its code instead of its variant.
             let kind = aryavarth_resp::ErrorKind::of_cause(&error.to_string());
             self.replica.ledger.record_error(&self.config, kind);
         }

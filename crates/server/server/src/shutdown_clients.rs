@@ -1,8 +1,9 @@
 //! Keeps the connections that have sent `SHUTDOWN` open until the shutdown is complete.
 //!
-//! `SHUTDOWN` has no reply, so its client waits for the end of the connection. Redis has written its RDB
-//! file by then, and scripts rely on that when they copy the file or start another server next. Here the
-//! final save runs after the workers have closed all connections, so they leave these sockets behind.
+//! `SHUTDOWN` has no reply, so its client waits for the end of the connection. Redis has written
+//! its RDB file by then, and scripts rely on that when they copy the file or start another server
+//! next. Here the final save runs after the workers have closed all connections, so they leave
+//! these sockets behind.
 
 use std::collections::HashSet;
 
@@ -18,8 +19,8 @@ pub(crate) struct ShutdownClients(Mutex<State>);
 struct State {
     /// The connected clients that have sent `SHUTDOWN`.
     requested: HashSet<ClientId>,
-    /// The sockets kept open until shutdown completes. This is `None` unless a [`HeldSocketsGuard`] exists
-    /// to close them.
+    /// The sockets kept open until shutdown completes. This is `None` unless a [`HeldSocketsGuard`]
+    /// exists to close them.
     held: Option<Vec<Socket>>,
 }
 

@@ -183,8 +183,9 @@ impl RunningServer {
 
 static SERVES_CLIENTS: AtomicBool = AtomicBool::new(false);
 
-/// Returns whether a single server in this process has begun to serve clients, which happens shortly
-/// before [`start_node`] returns. From then on, only a graceful shutdown saves and backs up its writes.
+/// Returns whether a single server in this process has begun to serve clients, which happens
+/// shortly before [`start_node`] returns. From then on, only a graceful shutdown saves and backs up
+/// its writes.
 pub fn serves_clients() -> bool {
     SERVES_CLIENTS.load(Ordering::SeqCst)
 }

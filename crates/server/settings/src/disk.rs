@@ -50,8 +50,8 @@ pub fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
     replace_checked(path, bytes, |_| Ok(()))
 }
 
-/// Like [`replace_file`], but first calls `check` on the temporary file, and keeps the old contents if
-/// that fails.
+/// Like [`replace_file`], but first calls `check` on the temporary file, and keeps the old contents
+/// if that fails.
 #[expect(clippy::disallowed_methods, reason = "the file is no part of the store")]
 pub(crate) fn replace_checked(
     path: &Path,

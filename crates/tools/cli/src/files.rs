@@ -186,8 +186,8 @@ impl<'a> OutputFile<'a> {
         }
     }
 
-    /// Syncs the file and renames it to its final name. Standard output is flushed when the store is
-    /// closed.
+    /// Syncs the file and renames it to its final name. Standard output is flushed when the store
+    /// is closed.
     pub fn finish(self) -> Result<()> {
         match self {
             OutputFile::Standard(_) => Ok(()),

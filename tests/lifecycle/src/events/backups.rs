@@ -7,7 +7,8 @@ use crate::failure::{Failure, Result, eventually, fault, retry, sleep_millis};
 use crate::site::Endpoint;
 use crate::world::TestEnvironment;
 
-/// A payload in our stored format, with a correct checksum, for a stream whose only entry has no fields.
+/// A payload in our stored format, with a correct checksum, for a stream whose only entry has no
+/// fields.
 const STREAM_WITHOUT_FIELDS: &[u8] = b"aryavarth\0\
     \x60\x00\x00\x00\x21\x6d\xdb\xb6\x15\x01\x00\x00\x00\x56\x00\x00\x00\x6b\x05\x00\x00\x00\
     \x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\

@@ -86,7 +86,8 @@ fn write_to_each_shard(world: &TestEnvironment<'_>) -> Result {
     })
 }
 
-/// Lowers `shard-split-size` until a shard is split. More splits may run during the second pipeline.
+/// Lowers `shard-split-size` until a shard is split. More splits may run during the second
+/// pipeline.
 pub fn split(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     let (before, after) = split_pipeline(lines);
     world.write(before)?;

@@ -63,8 +63,8 @@ pub fn fit_limit(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(&keys().map(|key| format!("DEL {key}")).collect::<Vec<_>>())
 }
 
-/// Puts our site and the model above `maxmemory`. Both must refuse the same commands, and still run the
-/// commands and transactions that only read or consume data.
+/// Puts our site and the model above `maxmemory`. Both must refuse the same commands, and still run
+/// the commands and transactions that only read or consume data.
 pub fn consume_above_limit(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     const FILL: [&str; 3] = [
         "DEL {a}jobs {a}due {a}events ; RPUSH {a}jobs @members:0:300 ; ZADD {a}due @scored:0:300",

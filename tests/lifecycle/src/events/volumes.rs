@@ -111,8 +111,8 @@ pub fn save(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.compare("a Redis with our dump.rdb", &Endpoint::for_server(&peer))
 }
 
-/// Makes the saves of the leader fail. It must report that, set its `dump.rdb` aside and still accept
-/// writes. After a restart, it must save a file with all of them without being asked.
+/// Makes the saves of the leader fail. It must report that, set its `dump.rdb` aside and still
+/// accept writes. After a restart, it must save a file with all of them without being asked.
 pub fn fail_save(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     const EXIT_CODE: i32 = 6;
     let leader = world.site.leader()?;

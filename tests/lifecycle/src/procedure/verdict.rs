@@ -177,8 +177,8 @@ impl FileTracker {
         self.touched.insert(path.to_owned(), FileStamp::for_path(path));
     }
 
-    /// Records a copy like [`record_copy`](FileTracker::record_copy), for a destination that already had
-    /// identical contents.
+    /// Records a copy like [`record_copy`](FileTracker::record_copy), for a destination that
+    /// already had identical contents.
     pub fn record_equal_copy(&mut self, from: &Path, to: &Path) {
         let was_changed =
             self.touched.keys().any(|path| path.starts_with(to) && !self.unchanged.contains(path));

@@ -280,8 +280,8 @@ impl TestCluster {
         process
     }
 
-    /// Spawns a command built by [`serve_command`](TestCluster::serve_command), logging to the log file of `node`.
-    /// Returns immediately.
+    /// Spawns a command built by [`serve_command`](TestCluster::serve_command), logging to the log
+    /// file of `node`. Returns immediately.
     pub fn start_command(&self, node: usize, command: &mut Command) -> Process {
         Process::spawn(command, &self.log_file(node)).unwrap()
     }

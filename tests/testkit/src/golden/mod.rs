@@ -8,8 +8,8 @@
 //!
 //! Each crate defines and runs its own commands. This module provides the common parts: [`check`]
 //! runs and compares the files, [`steps`] iterates over commands and their output, [`words`] splits
-//! a line into arguments like `redis-cli`, [`show`] formats replies, and [`merge_with_patterns`] preserves
-//! patterns that still match.
+//! a line into arguments like `redis-cli`, [`show`] formats replies, and [`merge_with_patterns`]
+//! preserves patterns that still match.
 //!
 //! Run `UPDATE=1 cargo test` to write the actual output into the scripts, and then review the diff.
 //! Set `ONLY=name` to run only the scripts whose names contain `name`.

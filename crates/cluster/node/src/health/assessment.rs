@@ -155,7 +155,8 @@ impl HealthEvidence<'_> {
         let outages: Vec<ShardOutage> =
             copies.iter().filter_map(|(shard, copies)| self.outage(*shard, copies)).collect();
         let unreachable = self.diagnoses();
-        // A stall comes first, because it explains the missing copies and the outages that it causes.
+        // A stall comes first, because it explains the missing copies and the outages that it
+        // causes.
         let mut problems: Vec<Problem> = self.stalled_nodes().collect();
         problems.extend(self.outage_problems(&outages, &unreachable));
         // List address claims early, because a claim may explain why its node is unreachable and
@@ -203,8 +204,8 @@ impl HealthEvidence<'_> {
         self.heartbeats.get(&node)?.stall.filter(|_| is_member)
     }
 
-    /// Returns a problem for each stalled node. That includes unreachable nodes, because a stall can spread
-    /// to the thread that sends heartbeats.
+    /// Returns a problem for each stalled node. That includes unreachable nodes, because a stall
+    /// can spread to the thread that sends heartbeats.
     fn stalled_nodes(&self) -> impl Iterator<Item = Problem> {
         self.heartbeats.keys().filter_map(|&node| {
             let activity = self.stall(node)?;
@@ -214,8 +215,8 @@ impl HealthEvidence<'_> {
         })
     }
 
-    /// Returns whether stalls keep a shard from completing writes, although it may have a leader: either no
-    /// majority can sync its log, or no node is fit to lead it.
+    /// Returns whether stalls keep a shard from completing writes, although it may have a leader:
+    /// either no majority can sync its log, or no node is fit to lead it.
     fn is_stopped_by_stalls(&self, copies: &ReplicaSummary) -> bool {
         let voting = copies.live.iter().copied().chain(catching_up(copies));
         let stalls: Vec<Option<Activity>> = voting.map(|node| self.stall(NodeId(node))).collect();
@@ -289,7 +290,8 @@ impl HealthEvidence<'_> {
         diagnoses: &[Diagnosis],
     ) -> Vec<Problem> {
         let mut causes: BTreeMap<(u64, MissingReason), (usize, Option<u64>)> = BTreeMap::new();
-        // The meta group comes last, so that a replicated server reports it only for a node without another problem.
+        // The meta group comes last, so that a replicated server reports it only for a node without
+        // another problem.
         for (shard, copies) in copies.iter().rev() {
             let is_shown = self.mode().is_group_visible(*shard);
             for missing in &copies.missing {
@@ -301,7 +303,8 @@ impl HealthEvidence<'_> {
                 *seconds = missing.seconds.max(*seconds);
             }
         }
-        // The copies of a stalled node are silent or behind because of the stall, which has its own advice.
+        // The copies of a stalled node are silent or behind because of the stall, which has its own
+        // advice.
         causes.retain(|(node, reason), _| {
             !matches!(reason, MissingReason::Silent | MissingReason::Behind)
                 || self.stall(NodeId(*node)).is_none()

@@ -32,8 +32,8 @@ enum LastResort {
 
 impl HealthEvidence<'_> {
     /// Returns the most informative finding about each node. For a node that is not unreachable,
-    /// only a misconfiguration or a second cluster counts: other failures are transient, or concern a
-    /// removed node whose address has been reused.
+    /// only a misconfiguration or a second cluster counts: other failures are transient, or concern
+    /// a removed node whose address has been reused.
     pub(super) fn diagnoses(&self) -> Vec<Diagnosis> {
         let observers = self.heartbeats.iter().filter(|(node, _)| self.is_reachable(**node));
         let mut best: BTreeMap<u64, Diagnosis> = BTreeMap::new();

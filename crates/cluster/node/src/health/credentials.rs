@@ -79,8 +79,8 @@ impl HealthEvidence<'_> {
         })
     }
 
-    /// Reports the next step of a rotation while any node has several secrets. The old secret may be
-    /// dropped only when every member is known to have the new one, so an unreachable member
+    /// Reports the next step of a rotation while any node has several secrets. The old secret may
+    /// be dropped only when every member is known to have the new one, so an unreachable member
     /// delays that step.
     fn secret_rotation(&self) -> Option<Problem> {
         let secrets = self.secrets();

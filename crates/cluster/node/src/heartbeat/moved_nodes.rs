@@ -2,8 +2,9 @@
 //!
 //! Members accept each other only at known addresses, so ordinary requests cannot get through when
 //! either side has moved. While that may be the case, this node sends its
-//! [claim](crate::membership::addresses) to the entries of its `join` setting, and to the voters that
-//! do not accept it yet. A member that is found through `join` reports where the other nodes are.
+//! [claim](crate::membership::addresses) to the entries of its `join` setting, and to the voters
+//! that do not accept it yet. A member that is found through `join` reports where the other nodes
+//! are.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

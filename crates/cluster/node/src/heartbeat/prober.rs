@@ -2,8 +2,8 @@
 //!
 //! Missing heartbeats show that a node is unreachable, but not why: a crashed process, an empty
 //! volume and a wrong secret all look the same, although each needs a different remedy. So while a
-//! node is suspect, this task opens a new connection to its peer address twice a second, and records
-//! how the attempt ends. A healthy cluster has no suspects, and is sent no probes.
+//! node is suspect, this task opens a new connection to its peer address twice a second, and
+//! records how the attempt ends. A healthy cluster has no suspects, and is sent no probes.
 //!
 //! The findings travel in this node's heartbeats. Any node that computes a status therefore has
 //! those of all nodes that it can reach, including its own, and needs neither a leader nor a
@@ -69,7 +69,8 @@ impl PeerProber {
         let known = knowledge.lock();
         let Some(topology) = known.topology.as_deref() else { return BTreeMap::new() };
         let mut unconfirmed: Vec<NodeId> = known.probes.keys().copied().collect();
-        // Overdue nodes are not unreachable yet, so the cause is usually known by the time they are.
+        // Overdue nodes are not unreachable yet, so the cause is usually known by the time they
+        // are.
         let overdue = relay::overdue_nodes(&known, knowledge.id());
         let mut silent: Vec<NodeId> = overdue.into_iter().map(NodeId).collect();
         if is_meta_voter(&known, knowledge.id()) {

@@ -87,8 +87,8 @@ pub(crate) fn receive_heartbeat(
             if from != service.knowledge.id()
                 && noted.is_some_and(|noted| noted.peer.to_string() != peer)
             {
-                // Only a node of an earlier build gets here without a claim, because its requests do
-                // not state its address. Connect to the new address before the topology has it.
+                // Only a node of an earlier build gets here without a claim, because its requests
+                // do not state its address. Connect to the new address before the topology has it.
                 service.node.roster().set_address(from, peer);
             }
             if is_urgent || (is_awaited && service.meta.is_local_leader()) {

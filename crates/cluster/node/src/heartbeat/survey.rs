@@ -1,7 +1,8 @@
 //! The part of a heartbeat that requires visiting all groups.
 //!
-//! With many shards, the reports of the groups are by far the largest part of a heartbeat. They are not
-//! collected while all groups are idle, and they are not sent again to a node that already has them.
+//! With many shards, the reports of the groups are by far the largest part of a heartbeat. They are
+//! not collected while all groups are idle, and they are not sent again to a node that already has
+//! them.
 
 use std::collections::BTreeMap;
 
@@ -44,9 +45,9 @@ impl GroupSurvey {
         }
     }
 
-    /// Returns whether `newer` has nothing to add, so that this survey can be kept along with its record
-    /// of who has received it. During a move the reports are always sent, because their arrival wakes
-    /// the reconciler.
+    /// Returns whether `newer` has nothing to add, so that this survey can be kept along with its
+    /// record of who has received it. During a move the reports are always sent, because their
+    /// arrival wakes the reconciler.
     pub fn is_confirmed_by(&self, newer: &GroupSurvey) -> bool {
         !self.leads_a_move
             && !newer.leads_a_move

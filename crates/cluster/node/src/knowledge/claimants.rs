@@ -7,7 +7,8 @@ use std::time::Duration;
 use aryavarth_topology::NodeId;
 use tokio::time::Instant;
 
-/// How long a claimant is shown after its last claim. A waiting process repeats its claim more often.
+/// How long a claimant is shown after its last claim. A waiting process repeats its claim more
+/// often.
 const SHOWN_FOR: Duration = Duration::from_secs(30);
 
 /// The most recent unaccepted claim for each node, with the time at which it arrived.

@@ -37,8 +37,8 @@ pub struct LastSeen {
     /// same membership.
     memberships: BTreeMap<u16, (u64, Option<u64>)>,
     /// Counts the changes of the health of nodes, and those changes of their reports that
-    /// [can affect a decision](LeaderReport::is_equivalent_to). Each change makes the leader of the meta
-    /// group examine all shards, so ordinary writes and repeated reports must not count.
+    /// [can affect a decision](LeaderReport::is_equivalent_to). Each change makes the leader of the
+    /// meta group examine all shards, so ordinary writes and repeated reports must not count.
     revision: u64,
 }
 

@@ -58,7 +58,8 @@ struct Known {
 #[derive(Debug, PartialEq, Eq)]
 pub struct ExpiringShards {
     pub shards: BTreeSet<ShardId>,
-    /// All other shards are covered up to this time, whatever their marks are. `None` if there are no others.
+    /// All other shards are covered up to this time, whatever their marks are. `None` if there are
+    /// no others.
     pub others_until: Option<UnixMillis>,
 }
 
@@ -155,8 +156,8 @@ impl Deadlines {
         }
     }
 
-    /// Returns the shards in which a key may expire by `time`. The work is proportional to the number
-    /// of ranges with near deadlines, unless the deadlines are not known that far ahead.
+    /// Returns the shards in which a key may expire by `time`. The work is proportional to the
+    /// number of ranges with near deadlines, unless the deadlines are not known that far ahead.
     pub fn expiring_by(&self, time: UnixMillis) -> ExpiringShards {
         let Some(map) = self.shards.slots().map() else {
             return ExpiringShards { shards: BTreeSet::new(), others_until: None };

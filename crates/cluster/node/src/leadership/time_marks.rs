@@ -366,8 +366,9 @@ impl TimeMarks {
         self.take_over_again().await
     }
 
-    /// Lets the clock run up to the earliest time that the marks of the led shards cover. A mark that
-    /// could not be raised therefore stops the clock, unless its shard has no lease and is retired.
+    /// Lets the clock run up to the earliest time that the marks of the led shards cover. A mark
+    /// that could not be raised therefore stops the clock, unless its shard has no lease and is
+    /// retired.
     fn limit_clock(&self) {
         let _setting = self.setting();
         let now = self.ahead(Duration::ZERO);

@@ -1,14 +1,15 @@
 //! Decides whether a process at a new address is the node that it claims to be.
 //!
 //! A copy of a data directory contains everything that its original knows, and usually runs with
-//! the same secret. Nothing that a process can present therefore distinguishes a node that has moved
-//! from a staging copy of it, and the silence of the original proves nothing either, because every
-//! node is silent during a restart. The only thing that a copy cannot take along is the address.
+//! the same secret. Nothing that a process can present therefore distinguishes a node that has
+//! moved from a staging copy of it, and the silence of the original proves nothing either, because
+//! every node is silent during a restart. The only thing that a copy cannot take along is the
+//! address.
 //!
 //! For that reason a node id is bound to a peer address, and the replication layer refuses every
-//! connection that uses the id from elsewhere. A process at another address sends a [`AddressClaim`] to the
-//! members, and each member changes the binding only on evidence that does not come from the
-//! claimant:
+//! connection that uses the id from elsewhere. A process at another address sends an
+//! [`AddressClaim`] to the members, and each member changes the binding only on evidence that does
+//! not come from the claimant:
 //!
 //! | evidence | typical case |
 //! |---|---|
@@ -22,8 +23,8 @@
 //! writes the new address to the topology, from which all other nodes learn it.
 //!
 //! The last row cannot be distinguished from copies that find only each other. Such copies form a
-//! cluster of their own, but they cannot harm the original cluster, whose members have not moved and
-//! therefore refuse them.
+//! cluster of their own, but they cannot harm the original cluster, whose members have not moved
+//! and therefore refuse them.
 //!
 //! # Invariants
 //! - The address of a node does not change while its heartbeats still arrive from the old address.
@@ -156,7 +157,8 @@ impl AddressGuard {
     }
 
     /// Accepts a member that has answered at an entry of this node's `join` setting, which may be a
-    /// proxy or a service in front of it. Returns false if another process still acts as that member.
+    /// proxy or a service in front of it. Returns false if another process still acts as that
+    /// member.
     pub(crate) fn accept_contact(&self, claim: AddressClaim) -> bool {
         let node = NodeId(claim.node);
         // A member that has joined while this node was offline is not in the known topology yet.

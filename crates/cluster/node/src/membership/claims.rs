@@ -12,10 +12,10 @@
 //! | members answer, but none has evidence | it waits, and logs the command that confirms the address |
 //! | no member answers | it starts, because the whole cluster may have moved |
 //!
-//! A final or lasting objection leaves a mark in the directory, which is removed when a member accepts
-//! the process, or when the directory returns to its recorded address. A marked directory waits even if
-//! no member answers. Otherwise a copy that a supervisor keeps restarting would start as soon as the
-//! original cluster is unreachable for a few seconds.
+//! A final or lasting objection leaves a mark in the directory, which is removed when a member
+//! accepts the process, or when the directory returns to its recorded address. A marked directory
+//! waits even if no member answers. Otherwise a copy that a supervisor keeps restarting would start
+//! as soon as the original cluster is unreachable for a few seconds.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -198,8 +198,8 @@ async fn broadcast_claim(
 }
 
 /// Sends a claim to the process at `address`. Returns `None` unless a member of the same cluster
-/// answers. If that member knows the node at another address, the process there is asked too, because
-/// only its answer proves that two processes claim to be the same node.
+/// answers. If that member knows the node at another address, the process there is asked too,
+/// because only its answer proves that two processes claim to be the same node.
 ///
 /// `running_as` is the id of this node if it has started.
 pub(crate) async fn submit_claim(

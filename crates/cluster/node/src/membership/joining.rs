@@ -194,8 +194,9 @@ pub(crate) async fn send_as_nonmember(
     send_as_nonmember_from(options, None, incarnation, member, body).await
 }
 
-/// Sends a request as [`send_as_nonmember`] does. A running node passes its id as `running_as`, so that a simulated
-/// network applies the faults of that node's links. The receiver does not learn the id.
+/// Sends a request as [`send_as_nonmember`] does. A running node passes its id as `running_as`, so
+/// that a simulated network applies the faults of that node's links. The receiver does not learn
+/// the id.
 pub(crate) async fn send_as_nonmember_from(
     options: &ClusterOptions,
     running_as: Option<NodeId>,

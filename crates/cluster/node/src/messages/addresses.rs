@@ -15,7 +15,7 @@ pub struct AddressClaim {
     pub has_moved: bool,
 }
 
-/// The decision of a member on a [`AddressClaim`].
+/// The decision of a member on an [`AddressClaim`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClaimVerdict {
     /// The member accepts the process as the node. It states its own identity in return, because

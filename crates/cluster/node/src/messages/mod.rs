@@ -429,7 +429,8 @@ impl LeaderReport {
         self.lag.get(&node).zip(self.last).is_some_and(|(lag, last)| *lag <= last)
     }
 
-    /// Returns whether `other` leads to the same health assessment and placement steps as this report.
+    /// Returns whether `other` leads to the same health assessment and placement steps as this
+    /// report.
     ///
     /// Log positions advance with every write, but they only matter while a member is catching up.
     /// The usage is ignored because the reconciler samples it at its own interval.
@@ -522,7 +523,8 @@ pub struct HeartbeatResponse {
     /// The `(node, shard)` pairs of new replicas that have stopped making progress. Used by
     /// `CLUSTER STATUS`.
     pub stalled: Vec<(u64, u16)>,
-    /// The addresses of processes that claim to be a node and await confirmation, for `CLUSTER STATUS`.
+    /// The addresses of processes that claim to be a node and await confirmation, for
+    /// `CLUSTER STATUS`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub claimants: Vec<(u64, String)>,
     /// A summary of the cluster's state. Only set by the leader of the meta group.

@@ -24,8 +24,8 @@ pub enum RecoveryRequest {
     Force(ForcedRestartOrder, Vec<NodeRecord>),
 }
 
-/// An order that makes the receiver the sole member of a Raft group. See `forced::ForcedRestart` for the
-/// meaning of the fields.
+/// An order that makes the receiver the sole member of a Raft group. See `forced::ForcedRestart`
+/// for the meaning of the fields.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ForcedRestartOrder {
     pub shard: u16,

@@ -547,7 +547,8 @@ fn describe_for_replicated(action: &PlacementAction, leader: NodeId) -> String {
         PlacementAction::Transfer { to, .. } => {
             format!("moving leadership from node {leader} to node {to}")
         }
-        // A node may still have the old mode while the server is being converted into a sharded cluster.
+        // A node may still have the old mode while the server is being converted into a sharded
+        // cluster.
         PlacementAction::Split { into, .. } => format!("splitting off shard {into}"),
     }
 }

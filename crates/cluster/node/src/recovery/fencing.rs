@@ -14,7 +14,7 @@
 //! - If two parts of a cluster have each recovered without the other, exactly one of them shuts
 //!   down.
 //! - Recovering copied directories does not shut down the original cluster, because a node obeys a
-//!   notice only if it [accepts](crate::membership::excluded_addresses) the survivors at the addresses that
+//!   notice only if it [accepts](crate::membership::addresses) the survivors at the addresses that
 //!   the notice lists.
 
 use std::collections::{BTreeSet, VecDeque};

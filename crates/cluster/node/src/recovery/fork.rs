@@ -2,12 +2,12 @@
 //!
 //! Volume snapshots cannot simply be started, for two reasons. They carry the id of their cluster,
 //! so they would compete with the original nodes and write into the same backup history. They are
-//! also never taken at the same instant, so the older ones have forgotten votes and entries that the
-//! newer ones rely on, which Raft does not tolerate.
+//! also never taken at the same instant, so the older ones have forgotten votes and entries that
+//! the newer ones rely on, which Raft does not tolerate.
 //!
 //! A fork solves both problems offline, with the steps of a [recovery](super). For each group it
-//! chooses the most advanced replica, makes that replica the only voter, and discards the others. It
-//! then gives all directories a new cluster id. When the nodes start, the reconciler copies each
+//! chooses the most advanced replica, makes that replica the only voter, and discards the others.
+//! It then gives all directories a new cluster id. When the nodes start, the reconciler copies each
 //! group to the other nodes again. No data is copied by the fork itself, so it takes about as long
 //! as opening the stores.
 //!
@@ -16,8 +16,8 @@
 //!
 //! # Invariants
 //! - Nothing is changed unless every shard has a consistent replica in one of the directories.
-//! - No node starts on a directory that is only partly rewritten, and repeating the command with the
-//!   same directories completes an interrupted fork.
+//! - No node starts on a directory that is only partly rewritten, and repeating the command with
+//!   the same directories completes an interrupted fork.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;

@@ -95,8 +95,8 @@ impl RepairRequest {
         Ok(self.exchange(service, to, &WriteBatch::new()).await?.0)
     }
 
-    /// Sends the request like [`send`](RepairRequest::send), but attaches `keys` and also returns the
-    /// records in the response.
+    /// Sends the request like [`send`](RepairRequest::send), but attaches `keys` and also returns
+    /// the records in the response.
     pub(super) async fn exchange<T: DeserializeOwned + Send + 'static>(
         &self,
         service: &Arc<RepairService>,

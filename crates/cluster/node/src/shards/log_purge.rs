@@ -159,8 +159,8 @@ impl LogPurger {
         }
     }
 
-    /// Waits until the next purge is due. A small volume can fill up within one [`INTERVAL`], so the
-    /// wait ends early when space becomes short.
+    /// Waits until the next purge is due. A small volume can fill up within one [`INTERVAL`], so
+    /// the wait ends early when space becomes short.
     async fn rest(&self) {
         for _ in 0..INTERVAL.as_millis() / SHORT_INTERVAL.as_millis() {
             self.lifetime.sleep_unless_stopping(SHORT_INTERVAL).await;

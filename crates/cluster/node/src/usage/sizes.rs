@@ -11,8 +11,8 @@ use aryavarth_topology::{CHANGES, Measurement, ShardId, ShardMap, Slot, is_stage
 use super::DEVIATIONS;
 use crate::reserved::is_reserved;
 
-/// Number of records to sample per local shard. The total is clamped between `MIN_SAMPLE_RECORDS` and
-/// `MAX_SAMPLE_RECORDS`.
+/// Number of records to sample per local shard. The total is clamped between `MIN_SAMPLE_RECORDS`
+/// and `MAX_SAMPLE_RECORDS`.
 const RECORDS_PER_SHARD: u64 = 1 << 10;
 const MIN_SAMPLE_RECORDS: u64 = 1 << 14;
 const MAX_SAMPLE_RECORDS: u64 = 1 << 17;

@@ -143,9 +143,9 @@ impl RaftRsAdapter {
         requests
     }
 
-    /// Postpones the entries of a message until [`send_entries`](RaftRsAdapter::send_entries) is called.
-    /// raft-rs would send each proposal separately, whereas deferring lets proposals be batched
-    /// while the caller is busy.
+    /// Postpones the entries of a message until [`send_entries`](RaftRsAdapter::send_entries) is
+    /// called. raft-rs would send each proposal separately, whereas deferring lets proposals be
+    /// batched while the caller is busy.
     fn defer(&mut self, sent: &Message) {
         if let Some((first, progress)) =
             sent.entries.first().zip(self.progress_mut(NodeId(sent.to)))

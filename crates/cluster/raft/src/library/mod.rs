@@ -172,7 +172,8 @@ impl RaftRsAdapter {
             return;
         }
         let members = Arc::clone(self.log().members());
-        // Abandon a campaign among the old voters. A removed leader must step down, or raft-rs panics.
+        // Abandon a campaign among the old voters. A removed leader must step down, or raft-rs
+        // panics.
         let campaigns = !matches!(self.raw.raft.state, StateRole::Leader | StateRole::Follower);
         if campaigns || !members.is_voter(self.node()) {
             self.step_down(self.vote().term);

@@ -114,8 +114,8 @@ impl EngineStore {
         }
     }
 
-    /// Lets snapshots and removals read only the sections of their shard. All keys of a section must
-    /// belong to the same shard.
+    /// Lets snapshots and removals read only the sections of their shard. All keys of a section
+    /// must belong to the same shard.
     #[must_use]
     pub fn with_sections(mut self, of_key: SectionOf, of_shard: ShardSections) -> EngineStore {
         self.store.enable_section_index(of_key);

@@ -84,8 +84,8 @@ impl EntryCache {
         self.with(|kept| kept.range(indexes).take_while(fits).cloned().collect())
     }
 
-    /// Estimates the cost of applying these entries (see [`entry_cost`]). Returns `None` if the first
-    /// entry is not cached.
+    /// Estimates the cost of applying these entries (see [`entry_cost`]). Returns `None` if the
+    /// first entry is not cached.
     pub fn apply_cost(&self, indexes: Range<EntryIndex>) -> Option<usize> {
         self.with(|kept| kept.range(indexes).map(entry_cost).reduce(usize::saturating_add))
     }

@@ -14,7 +14,8 @@ use crate::security::tls::TlsFailure;
 const NO_CLUSTER_HEADER: &str = "aryavarth-no-cluster";
 
 /// Returns the status with which a process that has not joined a cluster responds to peers. This is
-/// not a [`PeerRejection`], because the process may become a node at any time and callers should retry.
+/// not a [`PeerRejection`], because the process may become a node at any time and callers should
+/// retry.
 pub(crate) fn no_cluster_status() -> Status {
     let mut status = Status::unavailable("the process at this address belongs to no cluster yet");
     status.metadata_mut().insert(NO_CLUSTER_HEADER, MetadataValue::from_static("1"));

@@ -1,18 +1,18 @@
 //! Keeps entries out of a log whose disk has no room for them.
 //!
-//! An entry that the Raft core has accepted must be appended, or the replica stops. The append cannot
-//! simply wait for space: compaction frees a segment only after its entries have been committed and
-//! purged, and those writes are queued behind the append. Space is therefore checked before the core
-//! sees an entry.
+//! An entry that the Raft core has accepted must be appended, or the replica stops. The append
+//! cannot simply wait for space: compaction frees a segment only after its entries have been
+//! committed and purged, and those writes are queued behind the append. Space is therefore checked
+//! before the core sees an entry.
 //!
 //! - A leader proposes a batch only if a majority will have room for it after compaction, and waits
 //!   until its own disk has that room. See [`Group::reserve_space`](crate::Group::reserve_space).
-//! - A follower discards a request whose entries do not fit yet, answers that they are deferred, and
-//!   asks compaction for the room. The leader sends them again after each heartbeat. In the meantime
-//!   the follower continues to commit, purge and compact.
+//! - A follower discards a request whose entries do not fit yet, answers that they are deferred,
+//!   and asks compaction for the room. The leader sends them again after each heartbeat. In the
+//!   meantime the follower continues to commit, purge and compact.
 //!
-//! If a follower still lacks the room after [`MAX_DEFERRAL`], it accepts the entries. The failed append
-//! then stops the replica, which reports the full disk to the operator.
+//! If a follower still lacks the room after [`MAX_DEFERRAL`], it accepts the entries. The failed
+//! append then stops the replica, which reports the full disk to the operator.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,10 +27,12 @@ use crate::store::NodeStore;
 
 /// Maximum time for which a follower refuses entries while it waits for compaction.
 const MAX_DEFERRAL: Duration = Duration::from_secs(10);
-/// A leader that has waited this long for room without success does not wait again for the same time.
+/// A leader that has waited this long for room without success does not wait again for the same
+/// time.
 const FUTILE_WAIT: Duration = Duration::from_millis(500);
-/// Total size of pending entries, in bytes, that even the smallest reserve can hold. Up to this size,
-/// the [`DiskFullness`](aryavarth::DiskFullness) of the disks decides which claims are accepted.
+/// Total size of pending entries, in bytes, that even the smallest reserve can hold. Up to this
+/// size, the [`DiskFullness`](aryavarth::DiskFullness) of the disks decides which claims are
+/// accepted.
 pub(crate) const SMALL_ENTRIES: u64 = 32 << 10;
 /// Approximate size of a record's header, deadline and padding, in bytes.
 const RECORD_OVERHEAD: u64 = 40;
@@ -44,8 +46,8 @@ pub(crate) fn stored_size(batch: &WriteBatch) -> u64 {
     ENTRY_OVERHEAD + batch.bytes() + batch.len() as u64 * RECORD_OVERHEAD
 }
 
-/// Returns the room that a leader requires in addition to `bytes` of entries. It allows for errors in
-/// the estimated room of the followers, and for small entries that are proposed next.
+/// Returns the room that a leader requires in addition to `bytes` of entries. It allows for errors
+/// in the estimated room of the followers, and for small entries that are proposed next.
 pub(crate) fn margin(bytes: u64) -> u64 {
     bytes / 4
 }
@@ -81,7 +83,8 @@ impl Drop for SpaceReservation {
 /// The state with which one replica admits entries.
 pub(crate) struct Admission {
     pending: PendingBytes,
-    /// The first and the latest time at which this follower deferred entries in the current shortage.
+    /// The first and the latest time at which this follower deferred entries in the current
+    /// shortage.
     deferrals: Mutex<Option<(BootInstant, BootInstant)>>,
     /// Until when this leader refuses batches that do not fit, instead of waiting for room.
     no_wait_until: Mutex<Option<BootInstant>>,
@@ -106,8 +109,9 @@ impl Admission {
     /// Reserves `bytes` for a proposal, and also returns how many pending bytes the disks must have
     /// room for.
     ///
-    /// A pending entry may already be on some disks, where it then counts twice. So that this does not
-    /// refuse small writes, they ignore large proposals while they fit into the [`margin`] of those.
+    /// A pending entry may already be on some disks, where it then counts twice. So that this does
+    /// not refuse small writes, they ignore large proposals while they fit into the [`margin`] of
+    /// those.
     pub fn reserve_proposal(&self, bytes: u64) -> (SpaceReservation, u64) {
         let is_large = bytes > SMALL_ENTRIES;
         let (reservation, totals) = self.reserve(bytes, if is_large { bytes } else { 0 });
@@ -116,8 +120,9 @@ impl Admission {
         (reservation, if fits_margin { others } else { totals.all })
     }
 
-    /// Blocks while compaction makes room for a proposal, and returns whether it fits. The caller may
-    /// retry a refused batch in a smaller form, and two long waits in a row would count as a stall.
+    /// Blocks while compaction makes room for a proposal, and returns whether it fits. The caller
+    /// may retry a refused batch in a smaller form, and two long waits in a row would count as a
+    /// stall.
     pub fn await_room(&self, store: &dyn NodeStore, claim: SpaceClaim, bytes: u64) -> bool {
         let began = BootInstant::now();
         if self.no_wait_until.lock().is_some_and(|until| began < until) {
@@ -131,7 +136,8 @@ impl Admission {
         fits
     }
 
-    /// Reserves space for entries from a leader, or returns `None` if the follower must refuse them.
+    /// Reserves space for entries from a leader, or returns `None` if the follower must refuse
+    /// them.
     pub fn admit_entries(
         &self,
         store: &dyn NodeStore,
@@ -155,7 +161,8 @@ impl Admission {
     }
 
     /// Records that entries do not fit, and returns whether they may still be deferred. A leader
-    /// resends deferred entries promptly, so a long pause means that the earlier shortage has ended.
+    /// resends deferred entries promptly, so a long pause means that the earlier shortage has
+    /// ended.
     fn defers_at(&self, now: BootInstant) -> bool {
         let mut deferrals = self.deferrals.lock();
         let ongoing = deferrals.filter(|(_, latest)| now < *latest + MAX_DEFERRAL / 2);

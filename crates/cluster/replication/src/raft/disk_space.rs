@@ -93,8 +93,8 @@ impl DiskSpace {
     ///
     /// The result is [`DiskFullness::Ample`] as long as a majority of every voter set has room for
     /// writes that grow the store. Otherwise, it is the state of the fullest disk, and at least
-    /// [`DiskFullness::Tight`]. Nodes that have not responded since `since` do not count towards the
-    /// majority.
+    /// [`DiskFullness::Tight`]. Nodes that have not responded since `since` do not count towards
+    /// the majority.
     ///
     /// Disks of equal size fill up at about the same time. If one disk is full and no other has
     /// much space left, the group is therefore considered full too. Otherwise, that replica would

@@ -102,14 +102,14 @@ impl IdleGroups {
         due
     }
 
-    /// Calls [`IdleMember::renew`] for `shard`. Returns false if the replica is not idle or rejects the
-    /// renewal.
+    /// Calls [`IdleMember::renew`] for `shard`. Returns false if the replica is not idle or rejects
+    /// the renewal.
     pub fn renew(&self, shard: ShardId, renewal: LeaseRenewal, now: Time) -> bool {
         self.0.lock().groups.get_mut(&shard).is_some_and(|(idle, _)| idle.renew(renewal, now))
     }
 
-    /// Calls [`IdleMember::record_renewal_ack`] for a shard and publishes the extended lease. Returns false if the
-    /// replica is not idle or must wake up.
+    /// Calls [`IdleMember::record_renewal_ack`] for a shard and publishes the extended lease.
+    /// Returns false if the replica is not idle or must wake up.
     pub fn record_renewal_ack(
         &self,
         (shard, last): (ShardId, EntryId),

@@ -230,7 +230,8 @@ impl ReplicaState {
         self.watchers.take_if(|_| self.stopped.is_some());
     }
 
-    /// Returns whether [`leadership`](ReplicaState::leadership) would return `known`, without allocating.
+    /// Returns whether [`leadership`](ReplicaState::leadership) would return `known`, without
+    /// allocating.
     fn has_leadership(&self, known: &Leadership) -> bool {
         let addresses = self.raft.members().addresses();
         let leader = self.raft.leader().map(|node| (node, addresses.get(&node)));

@@ -193,8 +193,8 @@ async fn secure(tcp: TcpStream, credentials: &Credentials) -> io::Result<SecureS
     Ok(SecureStream::new(stream.into()))
 }
 
-/// Discards what a refused peer has sent. Closing a connection with unread bytes would reset it, and the peer might
-/// not see why it was refused.
+/// Discards what a refused peer has sent. Closing a connection with unread bytes would reset it,
+/// and the peer might not see why it was refused.
 async fn drain(mut tcp: TcpStream) {
     let mut discarded = [0; 1024];
     let drained = async { while matches!(tcp.read(&mut discarded).await, Ok(1..)) {} };

@@ -8,12 +8,13 @@
 //!    │ ═════════════════ HTTP/2 ══════════════════════ │
 //! ```
 //!
-//! The channel key is exported from the TLS session (RFC 5705, RFC 9266), so it differs on every connection. A
-//! recorded proof is not valid on any other connection. An attacker between two nodes cannot relay a proof either: its
-//! connections to the two nodes are separate sessions with different keys.
+//! The channel key is exported from the TLS session (RFC 5705, RFC 9266), so it differs on every
+//! connection. A recorded proof is not valid on any other connection. An attacker between two nodes
+//! cannot relay a proof either: its connections to the two nodes are separate sessions with
+//! different keys.
 //!
-//! A node that has [several secrets](crate::security::secret) accepts a proof of any of them, and answers with a proof
-//! of the same one.
+//! A node that has [several secrets](crate::security::secret) accepts a proof of any of them, and
+//! answers with a proof of the same one.
 
 use std::io;
 

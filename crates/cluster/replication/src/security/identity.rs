@@ -14,8 +14,8 @@
 //!
 //! The incarnation distinguishes a node from an empty directory that has taken its address. The
 //! address distinguishes it from a copy of its directory, which has the same cluster id, node id,
-//! incarnation and secret. A member is therefore accepted only from the address that the [`PeerRegistry`]
-//! has for it, and the layer above decides when that address may change.
+//! incarnation and secret. A member is therefore accepted only from the address that the
+//! [`PeerRegistry`] has for it, and the layer above decides when that address may change.
 //!
 //! A node that has just joined is not in every roster yet, so its address proves nothing. It is
 //! accepted if it agrees on the addresses of the voters. A node that has joined a cluster of copies
@@ -121,7 +121,8 @@ impl PeerRejection {
 
 /// The nodes that this node exchanges messages with: their incarnations and their addresses.
 ///
-/// For a node that has not been [expected](PeerRegistry::register_member), the first incarnation seen is accepted.
+/// For a node that has not been [expected](PeerRegistry::register_member), the first incarnation
+/// seen is accepted.
 #[derive(Clone, Debug, Default)]
 pub struct PeerRegistry {
     incarnations: Arc<RwLock<HashMap<NodeId, Incarnation>>>,
@@ -144,8 +145,8 @@ impl PeerRegistry {
         self.members.write().insert(node);
     }
 
-    /// Sets the voters of the meta group. Peers that do not know this node yet compare the addresses
-    /// of these voters with their own.
+    /// Sets the voters of the meta group. Peers that do not know this node yet compare the
+    /// addresses of these voters with their own.
     pub fn set_voters(&self, voters: BTreeSet<NodeId>) {
         *self.voters.write() = voters;
     }
@@ -209,7 +210,8 @@ impl PeerRegistry {
         std::mem::take(&mut *self.foreign.write())
     }
 
-    /// Records that a call to `node` was refused, for [`take_foreign_nodes`](PeerRegistry::take_foreign_nodes).
+    /// Records that a call to `node` was refused, for
+    /// [`take_foreign_nodes`](PeerRegistry::take_foreign_nodes).
     pub(crate) fn record_refusal(&self, node: NodeId, refusal: PeerRejection) {
         if refusal == PeerRejection::AnotherCluster {
             self.foreign.write().insert(node);

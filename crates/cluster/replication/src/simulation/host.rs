@@ -198,8 +198,8 @@ impl Host {
         }
     }
 
-    /// Makes one activity hang while all other tasks keep running. `None` lets it continue. The disk, the
-    /// sync thread and the worker can be frozen.
+    /// Makes one activity hang while all other tasks keep running. `None` lets it continue. The
+    /// disk, the sync thread and the worker can be frozen.
     pub fn freeze(&self, activity: Option<Activity>) {
         self.state().frozen = activity;
     }

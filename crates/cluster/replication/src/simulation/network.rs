@@ -154,8 +154,8 @@ impl SimNetwork {
         self.0.inboxes.lock().remove(address);
     }
 
-    /// Simulates [`send_join_request`](crate::send_join_request). If the sender is a running `node`,
-    /// the request is subject to the faults of that node's links.
+    /// Simulates [`send_join_request`](crate::send_join_request). If the sender is a running
+    /// `node`, the request is subject to the faults of that node's links.
     pub async fn send_join_request(
         &self,
         node: Option<NodeId>,
@@ -247,8 +247,8 @@ pub(crate) struct SimRoute {
     from: NodeId,
     to: NodeId,
     address: Arc<str>,
-    /// The identity that the receiver checks, or `None` for requests that the listener checks itself
-    /// or accepts from any process.
+    /// The identity that the receiver checks, or `None` for requests that the listener checks
+    /// itself or accepts from any process.
     caller: Option<Arc<IdentityHeaders>>,
 }
 

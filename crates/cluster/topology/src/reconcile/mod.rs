@@ -12,10 +12,10 @@
 //! ```
 //!
 //! The reconciler is stateless. Each step is computed only from the [`Topology`] and the
-//! [`ObservedCluster`] state, so it can be interrupted at any point and resumed on another node. The
-//! caller executes a step, waits for it to succeed or fail, observes the cluster again, and asks
-//! for the next one. Steps are idempotent. A shard that is absent from [`ObservedCluster::shards`], for
-//! example after a failed step, is left alone.
+//! [`ObservedCluster`] state, so it can be interrupted at any point and resumed on another node.
+//! The caller executes a step, waits for it to succeed or fail, observes the cluster again, and
+//! asks for the next one. Steps are idempotent. A shard that is absent from
+//! [`ObservedCluster::shards`], for example after a failed step, is left alone.
 //!
 //! | file | content |
 //! |---|---|

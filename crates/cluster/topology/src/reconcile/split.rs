@@ -1,7 +1,7 @@
 //! Decides when to split a shard, and at which slot range.
 //!
-//! A shard is split if it is wider than [`desired_shard_width`], or has too much data or load. It is
-//! normally cut in half, because shards whose widths are multiples of each other are easy to
+//! A shard is split if it is wider than [`desired_shard_width`], or has too much data or load. It
+//! is normally cut in half, because shards whose widths are multiples of each other are easy to
 //! distribute evenly. Shards are never merged, and a replicated server always has exactly one.
 
 use std::cmp::Reverse;

@@ -9,10 +9,10 @@
 //!                   2:        voters 2 3 4   pinned to 3
 //! ```
 //!
-//! The meta group's leader applies one [`TopologyChange`] at a time with [`Topology::apply`] and logs the
-//! complete resulting topology, so all nodes end up with identical copies. The voter lists here
-//! only mirror what each Raft group has committed. If the two disagree, the group's own membership
-//! is authoritative.
+//! The meta group's leader applies one [`TopologyChange`] at a time with [`Topology::apply`] and
+//! logs the complete resulting topology, so all nodes end up with identical copies. The voter lists
+//! here only mirror what each Raft group has committed. If the two disagree, the group's own
+//! membership is authoritative.
 //!
 //! | file | content |
 //! |---|---|

@@ -51,8 +51,8 @@ pub(super) fn worthwhile_segments(
     }
 }
 
-/// Selects segments like [`worthwhile_segments`], but no more than `most`. It prefers those with the
-/// shortest runs in the same key range.
+/// Selects segments like [`worthwhile_segments`], but no more than `most`. It prefers those with
+/// the shortest runs in the same key range.
 pub(super) fn choose_segments(
     sample: &ScanCostSample,
     segments: Vec<usize>,

@@ -41,8 +41,8 @@
 //! still survive a crash before that sync.
 //!
 //! Disk space can be limited ([`SimDisk::set_capacity`]), and parts of a file can be made
-//! unreadable ([`SimDisk::make_unreadable`]) or silently corrupted ([`SimDisk::flip_bit`] and similar
-//! methods).
+//! unreadable ([`SimDisk::make_unreadable`]) or silently corrupted ([`SimDisk::flip_bit`] and
+//! similar methods).
 //!
 //! # Limits
 //! The disk never loses synced data unless a test corrupts it. Pages are evicted only by

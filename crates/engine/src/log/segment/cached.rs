@@ -71,7 +71,8 @@ impl Segment {
         Ok(None)
     }
 
-    /// Returns whether reads must consult [`read_from_cache`](Segment::read_from_cache) before accessing the file.
+    /// Returns whether reads must consult [`read_from_cache`](Segment::read_from_cache) before
+    /// accessing the file.
     #[inline]
     pub(super) fn may_be_cold(&self) -> bool {
         self.memory.is_exceeded() || DiskWait::is_disk_wait_forbidden()

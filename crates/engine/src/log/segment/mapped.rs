@@ -58,8 +58,8 @@ impl<'g> MappedRecords<'g> {
         crate::cpu_cache::prefetch_block(start.unwrap_or_default());
     }
 
-    /// Applies [`prefetch`](MappedRecords::prefetch) to up to [`PREFETCH_GROUP`] records. All addresses are
-    /// computed first, so that the CPU can translate many of them in parallel.
+    /// Applies [`prefetch`](MappedRecords::prefetch) to up to [`PREFETCH_GROUP`] records. All
+    /// addresses are computed first, so that the CPU can translate many of them in parallel.
     pub fn prefetch_group(&mut self, places: &[Location]) {
         let mut starts = [&[0; PREFETCHED_BYTES]; PREFETCH_GROUP];
         for (start, place) in starts.iter_mut().zip(places) {

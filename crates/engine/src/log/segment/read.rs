@@ -1,5 +1,5 @@
-//! Reads the records of a segment, from the record cache, from the mapping of its file, or by system
-//! calls.
+//! Reads the records of a segment, from the record cache, from the mapping of its file, or by
+//! system calls.
 
 use std::borrow::Cow;
 use std::{cmp, io};

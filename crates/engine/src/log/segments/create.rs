@@ -13,8 +13,8 @@ use crate::log::segment::{HEADER_LENGTH, Segment, encode_header};
 use crate::manifest::{SegmentEntry, SegmentRole, SegmentState};
 use crate::record::ChecksumSalt;
 
-/// When the segment size is [limited](Segments::limit_size_for_volume), it is chosen so that this many
-/// segments fit on the volume.
+/// When the segment size is [limited](Segments::limit_size_for_volume), it is chosen so that this
+/// many segments fit on the volume.
 const SEGMENTS_IN_VOLUME: u64 = 32;
 /// Lower bound in bytes for the segment size limit derived from the volume size.
 const MIN_SIZE_LIMIT: u64 = 1 << 20;

@@ -147,7 +147,8 @@ pub struct RecordsReader<'v> {
 }
 
 impl RecordsReader<'_> {
-    /// Calls `take` with the key and value of the next record, like [`OrderedView::with_key_and_value`].
+    /// Calls `take` with the key and value of the next record, like
+    /// [`OrderedView::with_key_and_value`].
     ///
     /// # Panics
     /// Panics if all records have already been read.

@@ -50,8 +50,8 @@ impl RangeBuffer {
         self.last_key = None;
     }
 
-    /// Appends a record's bytes to the buffer. Pass the result to [`push`](RangeBuffer::push) to add it
-    /// as an entry.
+    /// Appends a record's bytes to the buffer. Pass the result to [`push`](RangeBuffer::push) to
+    /// add it as an entry.
     #[inline]
     pub fn copy(&mut self, record: &Record<'_>, values: ValueMode) -> BufferedEntry {
         let start = self.bytes.len();
@@ -64,8 +64,8 @@ impl RangeBuffer {
         BufferedEntry { start, middle, end: self.bytes.len(), tag, version, expires_at }
     }
 
-    /// Appends a simple record like [`copy`](RangeBuffer::copy), using a single memory copy for its key
-    /// and value.
+    /// Appends a simple record like [`copy`](RangeBuffer::copy), using a single memory copy for its
+    /// key and value.
     #[inline]
     pub fn copy_plain_record(
         &mut self,
@@ -87,8 +87,8 @@ impl RangeBuffer {
         self.bytes.reserve(records * USUAL_LENGTH);
     }
 
-    /// Discards the bytes after `start`, which must be an earlier [length](RangeBuffer::length) of the
-    /// buffer.
+    /// Discards the bytes after `start`, which must be an earlier [length](RangeBuffer::length) of
+    /// the buffer.
     pub fn truncate(&mut self, start: usize) {
         self.bytes.truncate(start);
     }

@@ -1,8 +1,8 @@
 //! What the command table declares about a command beyond the flags of Redis.
 //!
-//! The server treats some commands differently when it admits, routes, runs or logs them. The entry of
-//! each command declares this, so that the request path needs no lists of names. Unlike flags, these
-//! declarations are not visible to clients.
+//! The server treats some commands differently when it admits, routes, runs or logs them. The entry
+//! of each command declares this, so that the request path needs no lists of names. Unlike flags,
+//! these declarations are not visible to clients.
 
 /// A set of properties of a command. A subcommand also has all properties of its container.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,8 +52,9 @@ impl Properties {
     pub const ADDS_NO_STREAM_ENTRIES: Properties = Properties(1 << 17);
     /// The command counts as a use of its keys even after `CLIENT NO-TOUCH`.
     pub const ALWAYS_TOUCHES: Properties = Properties(1 << 18);
-    /// Replicas may receive the command's change as commands of its module type instead of as the whole
-    /// value. Their names must contain a dot, by which the server recognizes them in a replication stream.
+    /// Replicas may receive the command's change as commands of its module type instead of as the
+    /// whole value. Their names must contain a dot, by which the server recognizes them in a
+    /// replication stream.
     pub const REPLICATES_AS_MODULE: Properties = Properties(1 << 19);
 
     /// Returns the union of both sets.
@@ -72,8 +73,8 @@ impl Properties {
 /// The node of a replicated server that runs a command without keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RunsOn {
-    /// The leader runs the command, unless it has the flag `admin` and the client has chosen its node
-    /// with `READONLY`.
+    /// The leader runs the command, unless it has the flag `admin` and the client has chosen its
+    /// node with `READONLY`.
     LeaderByDefault,
     /// The leader runs the command, even after `READONLY`.
     Leader,

@@ -44,7 +44,8 @@ impl StepBudget {
         StepBudget(usize::MAX)
     }
 
-    /// Runs `work` with a budget that checks the memory of the command, and moves long work to another thread.
+    /// Runs `work` with a budget that checks the memory of the command, and moves long work to
+    /// another thread.
     pub fn with_budget<R>(
         &mut self,
         cx: &mut Context<'_, '_>,

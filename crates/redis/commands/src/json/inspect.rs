@@ -27,8 +27,8 @@ enum NoResult<'v> {
 
 /// Runs a read-only JSON command on `target`, which holds the key and an optional path.
 ///
-/// `show` receives each match and [`DocumentView::omitted`], and either writes its reply or returns `None`
-/// for a wrong type. `otherwise` writes the reply when there is no result.
+/// `show` receives each match and [`DocumentView::omitted`], and either writes its reply or returns
+/// `None` for a wrong type. `otherwise` writes the reply when there is no result.
 fn inspect(
     cx: &mut Context<'_, '_>,
     target: Args<'_>,

@@ -196,7 +196,8 @@ fn parse<N: Number>(what: &str, text: &[u8]) -> Result<N, CommandError> {
     N::parse(text).ok_or_else(|| CommandError::from_reason(format!("{what} is not {}", N::NAME)))
 }
 
-/// `INCREX key [BYINT n | BYFLOAT n] [LBOUND n] [UBOUND n] [SATURATE] [EX … | PX … | EXAT … | PXAT …
+/// `INCREX key [BYINT n | BYFLOAT n] [LBOUND n] [UBOUND n] [SATURATE] [EX … | PX … | EXAT … | PXAT
+/// …
 /// | PERSIST] [ENX]`: replies with the new value, and with the amount by which it has changed.
 fn increx(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let options = Options::parse(args.starting_at(2))?;

@@ -43,8 +43,8 @@ impl Path {
     }
 
     /// Returns the remainder of the path from `step` onwards, adjusted for an excerpt that contains
-    /// only the [children that this step can match](Path::candidate_children). The original text is kept for
-    /// error messages.
+    /// only the [children that this step can match](Path::candidate_children). The original text is
+    /// kept for error messages.
     pub fn suffix_from(&self, step: usize) -> Path {
         let mut steps = self.steps[step..].to_vec();
         match steps.first_mut().filter(|_| !uses_root(&self.steps)) {

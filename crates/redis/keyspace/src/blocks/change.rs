@@ -38,7 +38,7 @@ impl<'v> ElementUpdate<'v> {
     }
 }
 
-/// The work that remains after the records of an [`BlockEdit`] have been staged.
+/// The work that remains after the records of a [`BlockEdit`] have been staged.
 enum RemainingWork {
     Nothing,
     /// The element must be written or removed as a record of its own.

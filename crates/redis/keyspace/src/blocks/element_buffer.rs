@@ -29,7 +29,7 @@ struct Span {
     arrival: InsertionOrder,
 }
 
-/// A reference to one element in a `ElementBuffer`.
+/// A reference to one element in an `ElementBuffer`.
 #[derive(Clone, Copy)]
 pub struct BufferedElement<'s> {
     bytes: &'s [u8],

@@ -70,8 +70,8 @@ fn add_record(
     Operation { keyspace, key, effect }: Operation<'_>,
 ) -> Option<()> {
     // Skip records that are not visible on their own. Elements become visible through a root or
-    // `BatchNote::Changed`, and are garbage otherwise. Staged keys become visible when they are moved
-    // into their database.
+    // `BatchNote::Changed`, and are garbage otherwise. Staged keys become visible when they are
+    // moved into their database.
     if keyspace == ELEMENTS.number || is_staged(keyspace) {
         return Some(());
     }

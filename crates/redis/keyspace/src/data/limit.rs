@@ -55,8 +55,8 @@ impl Data {
         self.limit.index_capacity()
     }
 
-    /// Returns the `OOM` error for a [rejected](WriteAdmission::Refused) write, naming the limit that was
-    /// exceeded.
+    /// Returns the `OOM` error for a [rejected](WriteAdmission::Refused) write, naming the limit
+    /// that was exceeded.
     #[cold]
     pub fn oom_error(&self) -> CommandError {
         if self.is_index_full() {

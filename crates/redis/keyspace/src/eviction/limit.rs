@@ -1,6 +1,7 @@
 //! Admission control for commands that add data. Every 10 ms, the eviction thread compares the
 //! [size](crate::eviction::size) of the dataset with `maxmemory` and the
-//! [machine's limits](crate::eviction::machine_limits), and decides whether these commands run, wait or fail.
+//! [machine's limits](crate::eviction::machine_limits), and decides whether these commands run,
+//! wait or fail.
 //!
 //! The decision depends on whether the server is a cache, meaning that it has both a limit and an
 //! eviction policy:
@@ -60,7 +61,8 @@ pub struct DataLimit {
     /// settings cannot overwrite a newer result.
     limit: Mutex<Limit>,
     storing: AtomicU8,
-    /// A copy of [`MachineLimits::records`] that can be read without waiting for the lock on the limits.
+    /// A copy of [`MachineLimits::records`] that can be read without waiting for the lock on the
+    /// limits.
     index_room: AtomicU64,
     watches_volume: AtomicBool,
     /// Whether the live records exceeded the memory for files, but not `maxmemory`, when they were
@@ -252,8 +254,8 @@ impl DataLimit {
         self.files_fill_memory.load(Ordering::Relaxed)
     }
 
-    /// Returns whether commands that add data must call [`check_disk_space`](DataLimit::check_disk_space)
-    /// first.
+    /// Returns whether commands that add data must call
+    /// [`check_disk_space`](DataLimit::check_disk_space) first.
     #[inline]
     pub fn monitors_disk_space(&self) -> bool {
         self.watches_volume.load(Ordering::Relaxed)

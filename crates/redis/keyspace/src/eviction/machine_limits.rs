@@ -1,9 +1,9 @@
-//! The limits that the machine puts on the data, whatever `maxmemory` allows. The server derives them
-//! from its memory budget several times a second.
+//! The limits that the machine puts on the data, whatever `maxmemory` allows. The server derives
+//! them from its memory budget several times a second.
 //!
-//! The limit of the index is a number of entries rather than bytes. That number falls as soon as a key
-//! is removed, and is the same on each replica and after a restart, whereas the heap shrinks late or
-//! never.
+//! The limit of the index is a number of entries rather than bytes. That number falls as soon as a
+//! key is removed, and is the same on each replica and after a restart, whereas the heap shrinks
+//! late or never.
 
 /// Average memory used by one index entry, in bytes.
 pub const BYTES_PER_INDEX_ENTRY: u64 = 11;

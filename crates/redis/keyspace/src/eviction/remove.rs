@@ -109,8 +109,8 @@ fn was_used(data: &Data, ranking: &Ranking, victim: &Victim) -> bool {
     })
 }
 
-/// Adds the removal of a victim to the open batch, unless the key is locked, or was written since it was
-/// chosen.
+/// Adds the removal of a victim to the open batch, unless the key is locked, or was written since
+/// it was chosen.
 fn remove(
     data: &Data,
     state: &mut QueueState,

@@ -54,8 +54,9 @@ pub enum KeyView {
 
 /// The state through which consecutive commands of one client reach the keys.
 ///
-/// Only the handles see its fields. The server drives it through the methods, which follow the stages
-/// of a request: choose the replica and the view, begin a run, begin each command, and end the run.
+/// Only the handles see its fields. The server drives it through the methods, which follow the
+/// stages of a request: choose the replica and the view, begin a run, begin each command, and end
+/// the run.
 pub struct DataAccess<'s> {
     pub(super) data: &'s Data,
     pub(super) reader: Reader<'s>,
@@ -95,7 +96,8 @@ pub struct DataAccess<'s> {
     /// The minimum claim on disk space that the current command's writes declare. A script raises
     /// it where Redis would let the script continue above `maxmemory`.
     pub(super) least_claim: SpaceClaim,
-    /// Whether the current command has looked up a key. Only set while eviction tracks uses of keys.
+    /// Whether the current command has looked up a key. Only set while eviction tracks uses of
+    /// keys.
     pub(super) has_looked_up: bool,
     /// Tracks and limits how many elements of large collections the current command reads.
     pub(super) element_reads: ElementReads,
@@ -116,8 +118,8 @@ pub struct DataAccess<'s> {
     pub(super) opened: Option<Vec<(Vec<u8>, aryavarth_acl::KeyOpenMode)>>,
 }
 
-/// Returns whether a record that expires at `expires_at` is [hidden](DataAccess::expiry_cutoff) from
-/// the client.
+/// Returns whether a record that expires at `expires_at` is [hidden](DataAccess::expiry_cutoff)
+/// from the client.
 #[inline]
 pub(super) fn is_hidden(expires_at: Option<UnixMillis>, until: Option<UnixMillis>) -> bool {
     until.zip(expires_at).is_some_and(|(until, deadline)| deadline <= until)
@@ -243,8 +245,8 @@ impl<'s> DataAccess<'s> {
         without_containment(|| self.reader.interrupted(|| work(state)))
     }
 
-    /// Proposes the open batch of the locked queue if it is large. Returns whether it did. Call it only
-    /// between requests.
+    /// Proposes the open batch of the locked queue if it is large. Returns whether it did. Call it
+    /// only between requests.
     #[inline]
     pub fn propose_if_large(&mut self) -> bool {
         let Some(state) = self.guard.locked_queue().filter(|state| state.is_open_batch_full())
@@ -289,8 +291,8 @@ impl<'s> DataAccess<'s> {
         true
     }
 
-    /// Finishes the current [`NonBlockingAttempt`], rolling back its writes if it needed a record that was not
-    /// in memory.
+    /// Finishes the current [`NonBlockingAttempt`], rolling back its writes if it needed a record
+    /// that was not in memory.
     pub fn end_attempt(&mut self) {
         if std::mem::replace(&mut self.attempt, NonBlockingAttempt::NONE).had_cache_miss() {
             self.undo_writes();
@@ -313,7 +315,8 @@ impl<'s> DataAccess<'s> {
         self.view = view;
     }
 
-    /// Chooses the replica that the current request reads, until [`release_replica`](Self::release_replica).
+    /// Chooses the replica that the current request reads, until
+    /// [`release_replica`](Self::release_replica).
     #[inline(always)]
     pub fn read_from(&mut self, source: ReadSource) {
         self.source = source;
@@ -325,8 +328,8 @@ impl<'s> DataAccess<'s> {
         self.records_lock = lock;
     }
 
-    /// Begins a run of a request on its worker, at the current time. `tally` has what earlier runs have
-    /// counted. A write must have locked its queue already.
+    /// Begins a run of a request on its worker, at the current time. `tally` has what earlier runs
+    /// have counted. A write must have locked its queue already.
     #[inline(always)]
     pub fn begin_run(&mut self, database: Database, tally: RequestEventTally) {
         self.reader.refresh_time();
@@ -334,8 +337,8 @@ impl<'s> DataAccess<'s> {
         self.tally = tally;
     }
 
-    /// Begins a run on a thread that serves no other client. Its writes go to `private` instead of the
-    /// shared queue with the same id, and it reads from `snapshot` if there is one.
+    /// Begins a run on a thread that serves no other client. Its writes go to `private` instead of
+    /// the shared queue with the same id, and it reads from `snapshot` if there is one.
     pub fn begin_detached_run(
         &mut self,
         private: &'s WriteQueue,
@@ -352,27 +355,29 @@ impl<'s> DataAccess<'s> {
         self.reader.now();
     }
 
-    /// Begins an [`NonBlockingAttempt`], during which reads fail instead of waiting for the disk.
+    /// Begins a [`NonBlockingAttempt`], during which reads fail instead of waiting for the disk.
     #[inline(always)]
     pub fn begin_attempt(&mut self) {
         self.attempt.begin();
     }
 
-    /// Begins a script or a transaction that long work may move off its worker. Returns the value to
-    /// pass to [`end_movable_unit`](Self::end_movable_unit).
+    /// Begins a script or a transaction that long work may move off its worker. Returns the value
+    /// to pass to [`end_movable_unit`](Self::end_movable_unit).
     #[inline(always)]
     pub fn begin_movable_unit(&mut self) -> ExecutionThread {
         std::mem::replace(&mut self.thread, ExecutionThread::WorkerInMovableUnit)
     }
 
-    /// Ends the unit for which [`begin_movable_unit`](Self::begin_movable_unit) has returned `outer`.
+    /// Ends the unit for which [`begin_movable_unit`](Self::begin_movable_unit) has returned
+    /// `outer`.
     #[inline(always)]
     pub fn end_movable_unit(&mut self, outer: ExecutionThread) {
         self.thread = outer;
     }
 
-    /// Sets the current request aside so that blocked commands can run. They write to the locked queue,
-    /// so they must see its uncommitted effects even if the request reads a follower of another shard.
+    /// Sets the current request aside so that blocked commands can run. They write to the locked
+    /// queue, so they must see its uncommitted effects even if the request reads a follower of
+    /// another shard.
     pub fn suspend_request(&mut self) -> SuspendedRequest {
         SuspendedRequest {
             source: std::mem::replace(&mut self.source, ReadSource::Single),
@@ -398,7 +403,8 @@ impl<'s> DataAccess<'s> {
         self.reader.interrupted(work)
     }
 
-    /// Counts an event for the statistics. Returns `false` if an earlier run of the request recorded it.
+    /// Counts an event for the statistics. Returns `false` if an earlier run of the request
+    /// recorded it.
     #[inline(always)]
     pub fn is_new_event(&mut self) -> bool {
         self.tally.count_and_check_new()

@@ -15,11 +15,11 @@
 //! The commands are deterministic: they name any randomly chosen members, and give deadlines as
 //! absolute timestamps. Only idempotent stream producers need commands from Redis 8.6.
 //!
-//! Every write passes through `describe_record_write` or `describe_element_write`, which fall back to sending the
-//! whole value. A new command is therefore replicated correctly without a description, which is
-//! only an optimization. The whole value is also sent for a small hash that is renamed, moved or
-//! copied, for a new stream without entries, and for a stream whose counters `XSETID` cannot
-//! express.
+//! Every write passes through `describe_record_write` or `describe_element_write`, which fall back
+//! to sending the whole value. A new command is therefore replicated correctly without a
+//! description, which is only an optimization. The whole value is also sent for a small hash that
+//! is renamed, moved or copied, for a new stream without entries, and for a stream whose counters
+//! `XSETID` cannot express.
 //!
 //! A key that has expired here may still exist on a replica, so a partial change that creates a key
 //! begins with `DEL`. A change that removes its key is sent as just `DEL`.

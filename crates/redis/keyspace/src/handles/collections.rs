@@ -62,8 +62,8 @@ enum Content<R> {
 
 /// Reads and writes whole values, whether they are stored in one record or many.
 ///
-/// Reads fail like [`Context::open_for_read`], and with `WRONGTYPE` if the key holds an unexpected type.
-/// Writes fail if they exceed the [limits](super::batch_limits::BatchLimits) of a batch.
+/// Reads fail like [`Context::open_for_read`], and with `WRONGTYPE` if the key holds an unexpected
+/// type. Writes fail if they exceed the [limits](super::batch_limits::BatchLimits) of a batch.
 pub(crate) struct Collections<'h, 'c, 's> {
     pub(super) cx: &'h mut Context<'c, 's>,
 }
@@ -246,8 +246,8 @@ impl Collections<'_, '_, '_> {
         Ok(Value { bytes, tag: value_type.tag(), expires_at })
     }
 
-    /// Like [`read`](Context::open_for_read), but passes a large collection to `take` as a single packed
-    /// value.
+    /// Like [`open_for_read`](Context::open_for_read), but passes a large collection to `take` as a
+    /// single packed value.
     pub(crate) fn read_whole<R>(
         &mut self,
         key: &[u8],

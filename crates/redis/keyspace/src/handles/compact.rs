@@ -83,8 +83,8 @@ impl Collections<'_, '_, '_> {
         Ok(take(&all))
     }
 
-    /// Like `Context::open_for_read`, but passes `take` the packed value instead of the root if Redis might
-    /// use a compact encoding for it.
+    /// Like `Context::open_for_read`, but passes `take` the packed value instead of the root if
+    /// Redis might use a compact encoding for it.
     pub(super) fn read_compact<R>(
         &mut self,
         key: &[u8],

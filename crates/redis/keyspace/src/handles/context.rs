@@ -294,8 +294,8 @@ impl<'c, 's> Context<'c, 's> {
         self.scope_of_pattern(b"*")
     }
 
-    /// Like [`key_scope`](Context::key_scope), but for the keys that match `pattern`. A script may list
-    /// keys if the pattern is confined to its own shard, such as `{queue}:*`.
+    /// Like [`key_scope`](Context::key_scope), but for the keys that match `pattern`. A script may
+    /// list keys if the pattern is confined to its own shard, such as `{queue}:*`.
     pub fn scope_of_pattern(&self, pattern: &[u8]) -> Result<KeyScope, CommandError> {
         let flags = self.caller.flags;
         let scope = flags
@@ -312,8 +312,8 @@ impl<'c, 's> Context<'c, 's> {
         {
             return Err(NEEDS_ALL_SHARDS);
         }
-        // A lease may have lapsed since the command was routed. The scope then lacks that shard, and
-        // the command would silently miss its keys.
+        // A lease may have lapsed since the command was routed. The scope then lacks that shard,
+        // and the command would silently miss its keys.
         let covers_led_shards = flags.limited_scope().is_none()
             && *self.caller.reads == ReadFrom::Leader
             && !self.caller.sender.is_trusted()
@@ -477,8 +477,9 @@ impl<'c, 's> Context<'c, 's> {
     }
 
     /// Calls `show` for each uncommitted operation on the command's database, oldest first, and
-    /// holds the reply until the queue's writes commit. With [several queues](Context::spans_several_queues),
-    /// wait for the commits instead of calling this.
+    /// holds the reply until the queue's writes commit. With
+    /// [several queues](Context::spans_several_queues), wait for the commits instead of calling
+    /// this.
     pub fn for_each_uncommitted(&mut self, mut show: impl FnMut(Operation<'_>)) {
         debug_assert!(!self.spans_several_queues(), "a reply depends on batches of one queue");
         let keyspace = self.access.keyspace.number();

@@ -201,7 +201,8 @@ impl<'k> Document<'k> {
         }
     }
 
-    /// Applies [`check_loadable`] only to growth, so that an oversized document can still be reduced.
+    /// Applies [`check_loadable`] only to growth, so that an oversized document can still be
+    /// reduced.
     fn check_growth(&self, cx: &Context<'_, '_>) -> CommandResult {
         if self.length() > self.stored_length { check_loadable(cx, self.length()) } else { Ok(()) }
     }

@@ -11,7 +11,7 @@
 //!
 //! The key's write queue stays locked, so no other command can modify the collection. The store may
 //! apply uncommitted changes concurrently, but that does not alter the elements that a command
-//! sees. The same holds for a [`ElementCursor`] whose own command commits those changes.
+//! sees. The same holds for an [`ElementCursor`] whose own command commits those changes.
 //!
 //! A follower has only committed elements, and applies no log entries while a command is reading.
 
@@ -70,8 +70,8 @@ impl CollectionRoot {
         })
     }
 
-    /// Like [`read`](CollectionRoot::read), but takes the type and deadline from `value`, which must be
-    /// tagged as a root.
+    /// Like [`read`](CollectionRoot::read), but takes the type and deadline from `value`, which
+    /// must be tagged as a root.
     pub(super) fn from_value(value: &Value) -> Option<CollectionRoot> {
         CollectionRoot::read(
             ValueType::from_record(value.tag, &value.bytes)?,
@@ -249,7 +249,8 @@ impl<'s> Elements<'_, '_, 's> {
         Ok(self.read_summary(|summary| summary.count)?.0)
     }
 
-    /// Returns the collection's first and last positions, if known. See [`CollectionSummary::ends`].
+    /// Returns the collection's first and last positions, if known. See
+    /// [`CollectionSummary::ends`].
     pub fn end_positions(&mut self) -> Result<Option<(u64, u64)>, CommandError> {
         Ok(self.read_summary(|summary| summary.ends)?.0)
     }
@@ -311,8 +312,9 @@ impl<'s> Elements<'_, '_, 's> {
         ends
     }
 
-    /// Caches the first and last positions of a list or sorted set (see [`CollectionSummary::ends`]). Pass
-    /// `None` after adding or removing list items at arbitrary positions.
+    /// Caches the first and last positions of a list or sorted set (see
+    /// [`CollectionSummary::ends`]). Pass `None` after adding or removing list items at arbitrary
+    /// positions.
     pub fn cache_ends(&mut self, ends: Option<(u64, u64)>) -> Result<(), CommandError> {
         self.update_summary(|summary| summary.ends = ends)
     }

@@ -25,9 +25,9 @@ pub type NamedFields = NamedElements<Hash>;
 /// A handle to the hash at a key, which may not exist. Expired fields are invisible.
 ///
 /// All methods fail if the store cannot be read, or with `WRONGTYPE` if the key holds another type.
-/// A failed write has no effect; use [`write_atomically`](Context::write_atomically) to make several
-/// writes atomic. Removing the last field removes the key and its deadline. Methods without an
-/// `event` parameter publish the keyspace event of the equivalent Redis command.
+/// A failed write has no effect; use [`write_atomically`](Context::write_atomically) to make
+/// several writes atomic. Removing the last field removes the key and its deadline. Methods without
+/// an `event` parameter publish the keyspace event of the equivalent Redis command.
 pub struct HashHandle<'h, 'c, 's> {
     pub(super) cx: &'h mut Context<'c, 's>,
     pub(super) key: &'h [u8],
@@ -189,8 +189,8 @@ impl HashHandle<'_, '_, '_> {
         Ok(result)
     }
 
-    /// Like [`set`](HashHandle::set), but only if `is_met` holds, and the fields expire at `deadline`.
-    /// Also publishes `hexpire`, and returns whether the condition held.
+    /// Like [`set`](HashHandle::set), but only if `is_met` holds, and the fields expire at
+    /// `deadline`. Also publishes `hexpire`, and returns whether the condition held.
     ///
     /// If the deadline has already passed, the fields are removed instead, and `hset` and `hdel`
     /// are published as in Redis.

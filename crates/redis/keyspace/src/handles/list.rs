@@ -30,9 +30,9 @@ const OUT_OF_RANGE: CommandError = CommandError::text("ERR index out of range");
 /// A handle to the list at a key, which may not exist.
 ///
 /// All methods fail if the store cannot be read, or with `WRONGTYPE` if the key holds another type.
-/// A failed write has no effect; use [`write_together`](Context::write_atomically) to make several
-/// writes atomic. Removing the last item removes the key and its deadline. Methods without an
-/// `event` parameter publish the keyspace event of the equivalent Redis command.
+/// A failed write has no effect; use [`write_atomically`](Context::write_atomically) to make
+/// several writes atomic. Removing the last item removes the key and its deadline. Methods without
+/// an `event` parameter publish the keyspace event of the equivalent Redis command.
 pub struct ListHandle<'h, 'c, 's> {
     pub(super) cx: &'h mut Context<'c, 's>,
     pub(super) key: &'h [u8],

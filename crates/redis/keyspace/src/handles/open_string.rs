@@ -144,7 +144,8 @@ impl StringEditor {
             written.push(at..at + bytes.len());
         }
         if let Content::Whole(value) = &self.content {
-            // Only `replace_with_shifted` preserves the fragment layout. Any other write replaces it.
+            // Only `replace_with_shifted` preserves the fragment layout. Any other write replaces
+            // it.
             (self.stored, self.fragments) = (None, Vec::new());
             if self.stored_length > Some(MAX_REWRITTEN_LENGTH) || at + bytes.len() > LONGEST_CREATED
             {
@@ -275,7 +276,8 @@ impl StringEditor {
     }
 }
 
-/// Adds the chunks of a new string to the open batch. Returns the root, which the caller must write.
+/// Adds the chunks of a new string to the open batch. Returns the root, which the caller must
+/// write.
 pub(super) fn stage_string<'a>(
     cx: &mut Context<'_, '_>,
     key: &[u8],

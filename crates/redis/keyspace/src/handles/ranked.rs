@@ -93,7 +93,8 @@ impl<'e, 'c, 's> LargeSortedSet<'e, 'c, 's> {
         members.collect::<Option<_>>().ok_or(MALFORMED)
     }
 
-    /// Returns the [`CollectionPart::Scores`] element at the given rank, which must be within bounds.
+    /// Returns the [`CollectionPart::Scores`] element at the given rank, which must be within
+    /// bounds.
     pub fn member_at(&mut self, place: usize) -> Result<Element, CommandError> {
         let places = place..place + 1;
         let end = self.nearer_end(&(place..place + 1))?;

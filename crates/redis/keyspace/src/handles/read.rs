@@ -34,8 +34,8 @@ impl Context<'_, '_> {
         Ok(self.count_lookup(key, answer))
     }
 
-    /// Like [`read`](Context::open_for_read), but `take` may receive only the first 32 bytes of the value,
-    /// along with its full length.
+    /// Like [`open_for_read`](Context::open_for_read), but `take` may receive only the first 32
+    /// bytes of the value, along with its full length.
     pub(super) fn read_value_prefix<R>(
         &mut self,
         key: &[u8],
@@ -45,8 +45,8 @@ impl Context<'_, '_> {
         Ok(self.count_lookup(key, answer))
     }
 
-    /// Like [`look_up_value_prefix`](Context::look_up_value_prefix), but for any part of the value. The key
-    /// counts as accessed only if `take` returns `Some`.
+    /// Like [`look_up_value_prefix`](Context::look_up_value_prefix), but for any part of the value.
+    /// The key counts as accessed only if `take` returns `Some`.
     pub(super) fn look_up_value_part<R>(
         &mut self,
         key: &[u8],
@@ -77,7 +77,7 @@ impl Context<'_, '_> {
         answer
     }
 
-    /// Like [`read`](Context::open_for_read), but does not count a keyspace hit or miss.
+    /// Like [`open_for_read`](Context::open_for_read), but does not count a keyspace hit or miss.
     #[inline]
     pub(super) fn look_up<R>(
         &mut self,
@@ -87,7 +87,8 @@ impl Context<'_, '_> {
         self.opened(key, |cx| cx.find(key, take))
     }
 
-    /// Like [`read_value_prefix`](Context::read_value_prefix), but does not count a keyspace hit or miss.
+    /// Like [`read_value_prefix`](Context::read_value_prefix), but does not count a keyspace hit or
+    /// miss.
     pub(super) fn look_up_value_prefix<R>(
         &mut self,
         key: &[u8],

@@ -1,10 +1,11 @@
 //! Chooses how to remove a large part of a large collection when disk space is short.
 //!
-//! A command can write a tombstone for each record that it removes. Or it can write the remainder as
-//! a new collection, and leave the old one to the [sweep](crate::sweep), which works in small steps.
-//! Either way, the write must fit on the disk before any space is freed. Tombstones take about a tenth
-//! of the removed bytes, so `XTRIM key MAXLEN 0` of a stream that has filled its volume is only
-//! possible in the second way, and `LTRIM key 0 999999` of a slightly longer list only in the first.
+//! A command can write a tombstone for each record that it removes. Or it can write the remainder
+//! as a new collection, and leave the old one to the [sweep](crate::sweep), which works in small
+//! steps. Either way, the write must fit on the disk before any space is freed. Tombstones take
+//! about a tenth of the removed bytes, so `XTRIM key MAXLEN 0` of a stream that has filled its
+//! volume is only possible in the second way, and `LTRIM key 0 999999` of a slightly longer list
+//! only in the first.
 
 use aryavarth_types::blocks;
 

@@ -25,7 +25,8 @@ const MAX_UNPACKED_ON_WORKER: usize = 1 << 20;
 const STRING: u8 = 0;
 const RESTORE: Event = (KeyEvents::GENERIC, "restore");
 
-/// Restores `key` from a serialized payload. See [`KeyHandle::restore`](super::key::KeyHandle::restore).
+/// Restores `key` from a serialized payload. See
+/// [`KeyHandle::restore`](super::key::KeyHandle::restore).
 pub(super) fn restore(
     cx: &mut Context<'_, '_>,
     key: &[u8],

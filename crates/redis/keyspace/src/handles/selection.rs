@@ -99,8 +99,8 @@ impl<C: NamedCollection> Selection<C> {
 
 /// Reads the elements that a command needs, and writes those that it has changed.
 ///
-/// Reads fail with `WRONGTYPE` if the key has a value of another type, or if the store cannot be read.
-/// Writes fail as [`Context::put`] does.
+/// Reads fail with `WRONGTYPE` if the key has a value of another type, or if the store cannot be
+/// read. Writes fail as [`Context::put`] does.
 pub(crate) struct Selections<'h, 'c, 's> {
     pub(super) cx: &'h mut Context<'c, 's>,
 }
@@ -160,7 +160,8 @@ impl Selections<'_, '_, '_> {
     }
 
     /// Calls `take` with the content of the element `name`, or with `None` if it does not exist
-    /// (see [`NamedCollection::find_packed`]). If `take` is called twice, its last result is returned.
+    /// (see [`NamedCollection::find_packed`]). If `take` is called twice, its last result is
+    /// returned.
     pub(in crate::handles) fn with_element<C: NamedCollection, R>(
         &mut self,
         key: &[u8],

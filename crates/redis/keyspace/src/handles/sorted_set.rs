@@ -29,9 +29,9 @@ use crate::error::{CommandError, CommandResult};
 /// A handle to the sorted set at a key, which may not exist.
 ///
 /// All methods fail if the store cannot be read, or with `WRONGTYPE` if the key holds another type.
-/// A failed write has no effect; use [`write_together`](Context::write_atomically) to make several
-/// writes atomic. Removing the last member removes the key and its deadline. Methods without an
-/// `event` parameter publish the keyspace event of the equivalent Redis command.
+/// A failed write has no effect; use [`write_atomically`](Context::write_atomically) to make
+/// several writes atomic. Removing the last member removes the key and its deadline. Methods
+/// without an `event` parameter publish the keyspace event of the equivalent Redis command.
 pub struct SortedSetHandle<'h, 'c, 's> {
     pub(super) cx: &'h mut Context<'c, 's>,
     pub(super) key: &'h [u8],

@@ -53,8 +53,8 @@ pub(super) enum WriteReason {
     Change,
 }
 
-/// Stages records in the open batch, and proposes that batch whenever it is large, provided that the
-/// command may write elements ahead of their root.
+/// Stages records in the open batch, and proposes that batch whenever it is large, provided that
+/// the command may write elements ahead of their root.
 struct WriteAheadSink<'h, 'c, 's> {
     cx: &'h mut Context<'c, 's>,
     /// Estimated size of the elements that were admitted so far.
@@ -155,8 +155,8 @@ impl Collections<'_, '_, '_> {
         }
     }
 
-    /// Writes the elements of a value of `length` bytes. Returns the root, which the caller must write
-    /// next, or `None` if the value must remain one record.
+    /// Writes the elements of a value of `length` bytes. Returns the root, which the caller must
+    /// write next, or `None` if the value must remain one record.
     pub(in crate::handles) fn split_value(
         &mut self,
         key: &[u8],

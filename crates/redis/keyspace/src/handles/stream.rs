@@ -9,8 +9,8 @@
 //!
 //! A small stream is stored as one record. A large stream groups its entries into blocks, each
 //! stored as several pieces, and has a separate element for each piece, group, consumer and pending
-//! entry. A write therefore opens the stream, loads only the parts that it needs (see [`NeededStreamPart`]),
-//! modifies them and saves them.
+//! entry. A write therefore opens the stream, loads only the parts that it needs (see
+//! [`NeededStreamPart`]), modifies them and saves them.
 
 mod append;
 mod claim;
@@ -252,8 +252,8 @@ impl<'c, 's> StreamHandle<'_, 'c, 's> {
         }
     }
 
-    /// Opens the stream for modification, without [loading](NeededStreamPart) any parts yet. Returns `None`
-    /// if it does not exist.
+    /// Opens the stream for modification, without [loading](NeededStreamPart) any parts yet.
+    /// Returns `None` if it does not exist.
     fn open(&mut self) -> Result<Option<OpenStream>, CommandError> {
         let found = self.cx.collections().find_decoded::<Stream<'static>>(self.key)?;
         OpenStream::from_lookup(self.cx, found)
@@ -270,7 +270,8 @@ fn next_id(
     found.value.next_id(entry.id, entry.now).map_err(CommandError::from_reason)
 }
 
-/// Decodes the consumer groups of a stream that was passed to a [view](StreamHandle::with_loaded_parts) callback.
+/// Decodes the consumer groups of a stream that was passed to a
+/// [view](StreamHandle::with_loaded_parts) callback.
 pub fn decode_groups(stream: &Stream<'_>) -> Result<Groups, CommandError> {
     stream.groups().ok_or(MALFORMED)
 }

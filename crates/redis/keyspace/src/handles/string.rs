@@ -66,8 +66,8 @@ impl StringHandle<'_, '_, '_> {
         }
     }
 
-    /// Like [`len`](StringHandle::len), but does not count a keyspace hit or miss, and returns `None`
-    /// if the key holds another type.
+    /// Like [`len`](StringHandle::len), but does not count a keyspace hit or miss, and returns
+    /// `None` if the key holds another type.
     pub fn peek_len(&mut self) -> Result<Option<usize>, CommandError> {
         match self.cx.look_up_value_prefix(self.key, |entry, length| (entry.tag, length))? {
             None => Ok(Some(0)),
@@ -145,9 +145,9 @@ impl StringHandle<'_, '_, '_> {
         }
     }
 
-    /// Like [`read_range`](StringHandle::read_range), but only for a single-record string, which the store may read
-    /// partially. `take` also receives the full length, and a hit is counted only if it returns
-    /// `Some`.
+    /// Like [`read_range`](StringHandle::read_range), but only for a single-record string, which
+    /// the store may read partially. `take` also receives the full length, and a hit is counted
+    /// only if it returns `Some`.
     #[inline]
     fn part_of_record<R>(
         &mut self,
@@ -274,14 +274,14 @@ impl StringHandle<'_, '_, '_> {
         self.cx.write(self.key, effect, &[(KeyEvents::STRING, event)])
     }
 
-    /// Like [`set`](StringHandle::set), but with a new deadline. Publishes `set` and `expire`, or only
-    /// `del` if the deadline has passed.
+    /// Like [`set`](StringHandle::set), but with a new deadline. Publishes `set` and `expire`, or
+    /// only `del` if the deadline has passed.
     pub fn set_expiring(&mut self, value: &[u8], deadline: UnixMillis) -> CommandResult {
         self.set_with_deadline(value, Some(deadline), SET.1)
     }
 
-    /// Like [`set_expiring`](StringHandle::set_expiring), but publishes `event` instead of `set`, followed by
-    /// `persist` if there is no deadline.
+    /// Like [`set_expiring`](StringHandle::set_expiring), but publishes `event` instead of `set`,
+    /// followed by `persist` if there is no deadline.
     pub fn set_with_deadline(
         &mut self,
         value: &[u8],
@@ -293,8 +293,8 @@ impl StringHandle<'_, '_, '_> {
         self.cx.write(self.key, effect, &[(KeyEvents::STRING, event), second])
     }
 
-    /// Like [`set`](StringHandle::set), but for a string that may be too long for one batch. Clears any
-    /// deadline and publishes `set`.
+    /// Like [`set`](StringHandle::set), but for a string that may be too long for one batch. Clears
+    /// any deadline and publishes `set`.
     pub fn replace(&mut self, bytes: Vec<u8>) -> CommandResult {
         let value = Value { bytes, tag: ValueTag::PLAIN, expires_at: None };
         self.cx.collections().put_whole_value(self.key, &value, SET)
@@ -369,8 +369,8 @@ impl StringHandle<'_, '_, '_> {
         }
     }
 
-    /// Like [`reply_with_value`](StringHandle::reply_with_value), but rereads a long string, which may have changed since the
-    /// first lookup.
+    /// Like [`reply_with_value`](StringHandle::reply_with_value), but rereads a long string, which
+    /// may have changed since the first lookup.
     #[cold]
     fn reply_with_long_value(
         &mut self,

@@ -111,16 +111,16 @@ impl<'h, 'c, 's, T: DataType> ModuleValueHandle<'h, 'c, 's, T> {
         self.store(state, event, DescribedChange::UNDESCRIBED)
     }
 
-    /// Like [`save`](ModuleValueHandle::save), but sends the commands from `describe` to replicas and the
-    /// change stream. They must be deterministic and must not fail.
+    /// Like [`save`](ModuleValueHandle::save), but sends the commands from `describe` to replicas
+    /// and the change stream. They must be deterministic and must not fail.
     pub fn save_with_description(
         self,
         state: &T,
         event: &'static str,
         describe: impl FnOnce() -> Vec<Command>,
     ) -> CommandResult {
-        // A replica without the module would ignore its commands, so they are only sent if the server
-        // can recognize them in the replication stream.
+        // A replica without the module would ignore its commands, so they are only sent if the
+        // server can recognize them in the replication stream.
         if !self.cx.spec.has(Properties::REPLICATES_AS_MODULE) {
             return self.save(state, event);
         }

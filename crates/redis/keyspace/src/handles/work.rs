@@ -171,9 +171,9 @@ impl WorkBudget<'_, '_, '_> {
         if self.is_cancellable() { check_connected(self.cx.caller.flags) } else { Ok(()) }
     }
 
-    /// Returns a closure that performs [`check_client_alive`](WorkBudget::check_client_alive) between the steps of a
-    /// job. A standalone command's job has a dedicated thread, whereas a transaction's job runs
-    /// inline.
+    /// Returns a closure that performs [`check_client_alive`](WorkBudget::check_client_alive)
+    /// between the steps of a job. A standalone command's job has a dedicated thread, whereas a
+    /// transaction's job runs inline.
     pub fn disconnect_checker(&self) -> impl Fn() -> CommandResult + Send + use<> {
         let thread = if self.cx.mode == CommandMode::Single {
             ExecutionThread::Own
@@ -257,8 +257,8 @@ impl WorkBudget<'_, '_, '_> {
         self.cx.access.begin_write(self.cx.call.queue_id, self.cx.spec.disk_reserve_claim());
     }
 
-    /// Like [`begin_write`](Self::begin_write), but for the elements of a new collection. Even for a
-    /// command that only removes data, these take extra space until the old collection is swept.
+    /// Like [`begin_write`](Self::begin_write), but for the elements of a new collection. Even for
+    /// a command that only removes data, these take extra space until the old collection is swept.
     pub(crate) fn begin_new_elements(&mut self) {
         let claim = self.cx.spec.disk_reserve_claim().min(aryavarth::SpaceClaim::Remainder);
         self.cx.access.begin_write(self.cx.call.queue_id, claim);

@@ -27,8 +27,8 @@ pub(super) enum RootStatus {
 }
 
 impl RootStatus {
-    /// Looks up a collection's root. `owner` is the value of its [`CollectionPart::Owner`] record, or empty
-    /// if it has none.
+    /// Looks up a collection's root. `owner` is the value of its [`CollectionPart::Owner`] record,
+    /// or empty if it has none.
     pub(super) fn read(
         data: &Data,
         id: CollectionId,

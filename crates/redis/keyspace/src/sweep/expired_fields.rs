@@ -143,8 +143,9 @@ fn notes(data: &Data, id: CollectionId) -> Result<Vec<BatchNote>, CommandError> 
     Ok(notes)
 }
 
-/// Returns the element keys to remove for an expired field, given its key in [`CollectionPart::Deadlines`].
-/// The result is empty if the field has changed since that key was read.
+/// Returns the element keys to remove for an expired field, given its key in
+/// [`CollectionPart::Deadlines`]. The result is empty if the field has changed since that key was
+/// read.
 fn elements_of_field(
     data: &Data,
     changed: Option<ChangedRecords<'_>>,

@@ -112,8 +112,8 @@ pub fn start(data: &Arc<Data>) -> std::io::Result<JoinHandle<()>> {
     })
 }
 
-/// Whether writes are being refused for lack of disk space. That can happen while this node's disk is
-/// not full, because a write is large or a follower has less room.
+/// Whether writes are being refused for lack of disk space. That can happen while this node's disk
+/// is not full, because a write is large or a follower has less room.
 fn lacks_disk_space(data: &Data) -> bool {
     let queues = &data.write_queues;
     let has_refused =

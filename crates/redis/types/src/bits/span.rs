@@ -155,7 +155,8 @@ impl BitSearch {
         found.map(|found| first + found)
     }
 
-    /// Returns the final result once [`find_in`](BitSearch::find_in) has found no match in any part.
+    /// Returns the final result once [`find_in`](BitSearch::find_in) has found no match in any
+    /// part.
     pub fn result_after_last_part(&self) -> Option<u64> {
         match self.sought {
             Bit::Clear if !self.rest.is_empty() => Some(self.rest.start),

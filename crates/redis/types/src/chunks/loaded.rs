@@ -24,7 +24,8 @@ struct Chunk {
 }
 
 impl PartiallyLoadedString {
-    /// [Splits](split_into_chunks) a string into chunks of `length` bytes and marks them all as changed.
+    /// [Splits](split_into_chunks) a string into chunks of `length` bytes and marks them all as
+    /// changed.
     pub fn from_bytes(string: &[u8], length: usize) -> PartiallyLoadedString {
         let mut chunks = PartiallyLoadedString::new_unloaded(string.len());
         chunks.add(0, string, length);
@@ -147,7 +148,8 @@ impl PartiallyLoadedString {
         result
     }
 
-    /// Returns the total length in bytes of all [changed](PartiallyLoadedString::changed_chunks) chunks.
+    /// Returns the total length in bytes of all [changed](PartiallyLoadedString::changed_chunks)
+    /// chunks.
     pub fn changed_bytes(&self) -> usize {
         self.changed_bytes
     }

@@ -314,8 +314,8 @@ fn malformed() -> io::Error {
     invalid(ValueDefect::Malformed)
 }
 
-/// Attaches the key name to a [`ValueDefect`] error, turning it into an [`InvalidKey`]. Other errors are
-/// returned unchanged.
+/// Attaches the key name to a [`ValueDefect`] error, turning it into an [`InvalidKey`]. Other
+/// errors are returned unchanged.
 pub fn add_key_to_error(key: &[u8], error: io::Error) -> io::Error {
     match error.downcast::<ValueDefect>() {
         Ok(defect) => {

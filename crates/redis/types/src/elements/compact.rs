@@ -111,7 +111,8 @@ impl CompactState {
         (arrival, number.unwrap_or(0))
     }
 
-    /// Sorts the elements into the [order](CompactState::sort_key) in which Redis would return them.
+    /// Sorts the elements into the [order](CompactState::sort_key) in which Redis would return
+    /// them.
     pub fn sorted(mut all: Vec<(Element, InsertionOrder)>) -> impl Iterator<Item = Element> {
         all.sort_by_cached_key(|(element, arrival)| {
             CompactState::sort_key(element.borrowed(), *arrival)

@@ -42,8 +42,8 @@ impl CollectionId {
         root
     }
 
-    /// Encodes an [expiring root](CollectionId::encode_expiring_root) if `end` is given and a plain root
-    /// otherwise, followed by any compact encoding state.
+    /// Encodes an [expiring root](CollectionId::encode_expiring_root) if `end` is given and a plain
+    /// root otherwise, followed by any compact encoding state.
     pub fn encode_root(self, end: Option<UnixMillis>, compact: Option<CompactState>) -> Vec<u8> {
         let mut root = end.map_or_else(
             || self.encode_plain_root().to_vec(),

@@ -61,8 +61,8 @@ impl DenseUpdate {
         start..start + GROUP_BYTES
     }
 
-    /// Applies the update to the slice identified by [`byte_range`](DenseUpdate::byte_range). Returns whether
-    /// the register changed.
+    /// Applies the update to the slice identified by [`byte_range`](DenseUpdate::byte_range).
+    /// Returns whether the register changed.
     pub fn apply(self, bytes: &mut [u8]) -> bool {
         dense::raise_register(bytes, self.index % GROUP, self.value)
     }

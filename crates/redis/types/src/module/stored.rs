@@ -94,8 +94,9 @@ impl<'a> ModuleValueHeader<'a> {
             .ok()
     }
 
-    /// Returns whether the type supports chunk-loading [commands](ModuleValueHeader::restore_commands), and sending
-    /// `chunks` of them takes fewer bytes than the whole body.
+    /// Returns whether the type supports chunk-loading
+    /// [commands](ModuleValueHeader::restore_commands), and sending `chunks` of them takes fewer
+    /// bytes than the whole body.
     pub fn prefers_chunk_commands(self, key: &[u8], chunks: u64) -> bool {
         let length = chunks.saturating_mul((CHUNK + key.len() + COMMAND_OVERHEAD) as u64);
         self.module_type.functions().loader.is_some() && length < self.body_length as u64
@@ -128,7 +129,8 @@ impl<'a> ModuleValueHeader<'a> {
     }
 }
 
-/// A complete module-type value in memory, which is guaranteed to be [valid](ModuleValueHeader::is_valid).
+/// A complete module-type value in memory, which is guaranteed to be
+/// [valid](ModuleValueHeader::is_valid).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ModuleValue {
     module_type: ModuleType,

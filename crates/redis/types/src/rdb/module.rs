@@ -145,8 +145,8 @@ pub(super) fn read(id: u64, reader: &mut Reader<'_>) -> Option<ModuleValue> {
     ModuleValue::new(module_type, state, fields.body)
 }
 
-/// Reads a value whose last strings are [`SPOOLED`]. Returns its validated state, the part of its body
-/// that precedes those strings, and the length of the whole body.
+/// Reads a value whose last strings are [`SPOOLED`]. Returns its validated state, the part of its
+/// body that precedes those strings, and the length of the whole body.
 pub(super) fn read_spooled(id: u64, reader: &mut Reader<'_>) -> Option<(Vec<u8>, Vec<u8>, usize)> {
     let module_type = find_module_type(id)?;
     let mut fields = ModuleReader { spooled: Some(0), ..ModuleReader::new(id, reader) };
@@ -157,7 +157,8 @@ pub(super) fn read_spooled(id: u64, reader: &mut Reader<'_>) -> Option<(Vec<u8>,
     is_valid.then_some((state, fields.body, body_length))
 }
 
-/// Returns the RDB fields of a module value, whose header must be [valid](ModuleValueHeader::is_valid).
+/// Returns the RDB fields of a module value, whose header must be
+/// [valid](ModuleValueHeader::is_valid).
 pub(crate) fn fields(header: ModuleValueHeader<'_>) -> Vec<ModuleField> {
     (header.module_type.functions().write_rdb)(header.state).expect("the state is valid")
 }

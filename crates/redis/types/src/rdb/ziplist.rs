@@ -77,8 +77,8 @@ fn element(bytes: &[u8]) -> Option<(Item<'_>, usize)> {
     }
 }
 
-/// Calls `take` for each integer of an intset. Fails in the same way as [`for_each_ziplist_element`], and also if
-/// the integers are not strictly ascending.
+/// Calls `take` for each integer of an intset. Fails in the same way as
+/// [`for_each_ziplist_element`], and also if the integers are not strictly ascending.
 pub(super) fn for_each_intset_integer(bytes: &[u8], take: &mut PackedItemSink<'_>) -> Option<()> {
     let (width, rest) = bytes.split_first_chunk()?;
     let (count, rest) = rest.split_first_chunk()?;
@@ -94,8 +94,8 @@ pub(super) fn for_each_intset_integer(bytes: &[u8], take: &mut PackedItemSink<'_
     numbers.map(Item::Integer).try_for_each(take)
 }
 
-/// Calls `take` alternately with the names and values of a zipmap. Like [`for_each_ziplist_element`], returns
-/// `None` if the data is malformed or `take` fails.
+/// Calls `take` alternately with the names and values of a zipmap. Like
+/// [`for_each_ziplist_element`], returns `None` if the data is malformed or `take` fails.
 pub(super) fn for_each_zipmap_item(bytes: &[u8], take: &mut PackedItemSink<'_>) -> Option<()> {
     let (stated, mut rest) = bytes.split_first()?;
     let mut count = 0_usize;

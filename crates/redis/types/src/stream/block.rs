@@ -103,7 +103,8 @@ impl<'a> Block<'a> {
         Some((Block::from_listpack(first_id, items)?, rest))
     }
 
-    /// Creates a block from its [listpack](Block::listpack_bytes). Returns `None` if that is malformed.
+    /// Creates a block from its [listpack](Block::listpack_bytes). Returns `None` if that is
+    /// malformed.
     pub fn from_listpack(first_id: StreamId, items: impl Into<Cow<'a, [u8]>>) -> Option<Block<'a>> {
         Block::from_element(first_id, items).filter(Block::is_first_piece)
     }

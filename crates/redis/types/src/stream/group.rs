@@ -72,13 +72,14 @@ impl Group {
         self.consumers.binary_search_by(|consumer| consumer.name.as_slice().cmp(name))
     }
 
-    /// Returns whether the consumers are strictly sorted by name, as [`find_consumer`](Group::find_consumer)
-    /// requires.
+    /// Returns whether the consumers are strictly sorted by name, as
+    /// [`find_consumer`](Group::find_consumer) requires.
     pub(super) fn has_sorted_consumers(&self) -> bool {
         self.consumers.is_sorted_by(|one, next| one.name < next.name)
     }
 
-    /// Creates a consumer at the insertion index returned by [`find_consumer`](Group::find_consumer).
+    /// Creates a consumer at the insertion index returned by
+    /// [`find_consumer`](Group::find_consumer).
     pub fn insert(&mut self, place: usize, name: &[u8], now: i64) {
         let name = name.to_vec();
         let active_at = None;
@@ -131,7 +132,8 @@ impl Group {
     }
 
     /// Returns the number of consumers visible to clients. In a large stream, the hidden
-    /// [holder of released entries](super::RELEASED_ENTRY_HOLDER) must be loaded so that it can be excluded.
+    /// [holder of released entries](super::RELEASED_ENTRY_HOLDER) must be loaded so that it can be
+    /// excluded.
     pub fn consumer_count(&self) -> usize {
         self.consumers.iter().filter(|it| !it.holds_released_entries()).count()
             + self.other_consumers

@@ -7,7 +7,7 @@
 //!  a large stream   settings │ epoch                                              behind its state
 //! ```
 //!
-//! A large stream stores [three elements](super::sent_messages) per message. Expiration is based on the
+//! A large stream stores [three elements](super::sent) per message. Expiration is based on the
 //! timestamp in the ID of the message's entry, so all nodes and replicas agree on it.
 
 use std::collections::{BTreeMap, BTreeSet};

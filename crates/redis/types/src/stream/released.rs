@@ -34,14 +34,14 @@ impl Group {
             .map(|it| &it.name[..])
     }
 
-    /// Returns the number of entries released by `XNACK`. In a large stream, the hidden `RELEASED_ENTRY_HOLDER`
-    /// consumer must be loaded.
+    /// Returns the number of entries released by `XNACK`. In a large stream, the hidden
+    /// `RELEASED_ENTRY_HOLDER` consumer must be loaded.
     pub fn released_count(&self) -> usize {
         self.find_consumer(RELEASED_ENTRY_HOLDER).map_or(0, |holder| self.pending_counts()[holder])
     }
 
-    /// Marks an entry as pending without an owner. In a large stream, the hidden `RELEASED_ENTRY_HOLDER` consumer
-    /// must be loaded.
+    /// Marks an entry as pending without an owner. In a large stream, the hidden
+    /// `RELEASED_ENTRY_HOLDER` consumer must be loaded.
     pub fn release(&mut self, id: StreamId, deliveries: i64) {
         let consumer = self.find_consumer(RELEASED_ENTRY_HOLDER).unwrap_or_else(|place| {
             self.insert(place, RELEASED_ENTRY_HOLDER, 0);

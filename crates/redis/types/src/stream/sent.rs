@@ -42,8 +42,8 @@ pub struct SentMessage<'k> {
     pub epoch: u64,
     pub producer: &'k [u8],
     pub name: &'k [u8],
-    /// The ID of the message's stream entry. The [name index](MessageIndex::Name) stores it in the value
-    /// instead of the key.
+    /// The ID of the message's stream entry. The [name index](MessageIndex::Name) stores it in the
+    /// value instead of the key.
     pub id: StreamId,
 }
 

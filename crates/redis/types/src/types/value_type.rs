@@ -105,8 +105,8 @@ impl ValueType {
         ValueTag::new(self.tag().number() | ROOT)
     }
 
-    /// Returns the leading value bytes that [`of`](ValueType::from_record) needs, in addition to the tag, to
-    /// identify this type.
+    /// Returns the leading value bytes that [`from_record`](ValueType::from_record) needs, in
+    /// addition to the tag, to identify this type.
     pub fn identifying_prefix(self) -> Vec<u8> {
         Vec::from_iter(is_module(self.tag()).then_some(self.number()))
     }

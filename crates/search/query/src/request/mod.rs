@@ -156,8 +156,8 @@ impl ParsedSearch {
         names
     }
 
-    /// Merges [partial results](SlotCoverage::Slots), which together must cover each slot exactly once,
-    /// into the final results.
+    /// Merges [partial results](SlotCoverage::Slots), which together must cover each slot exactly
+    /// once, into the final results.
     ///
     /// # Errors
     /// Fails if `host` aborts the work, or if an aggregation expression cannot be evaluated.

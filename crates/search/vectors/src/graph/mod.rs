@@ -1,10 +1,10 @@
 //! A Vamana proximity graph over the quantized vectors. The `diskann` crate provides the algorithms
 //! for searching, linking, pruning and repairing it.
 //!
-//! This file manages the lifecycle of a node, which [`GraphNodeState`] describes. Changing edges is slow, so
-//! adding or removing a vector only queues background work. A new node starts unlinked, and
-//! searches scan it directly until it has edges. A removed node remains traversable until the graph
-//! has been repaired around it, and its slot is reused only when no edge points to it.
+//! This file manages the lifecycle of a node, which [`GraphNodeState`] describes. Changing edges is
+//! slow, so adding or removing a vector only queues background work. A new node starts unlinked,
+//! and searches scan it directly until it has edges. A removed node remains traversable until the
+//! graph has been repaired around it, and its slot is reused only when no edge points to it.
 
 mod edges;
 mod library;

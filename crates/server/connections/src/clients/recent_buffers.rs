@@ -1,6 +1,6 @@
 //! Remembers the largest client buffers of the last seconds, so that a monitoring system that polls
-//! `INFO` also sees those that have been emptied since. Workers sample the sizes ten times a second,
-//! so a buffer that fills and empties between two samples is missed, as it is in Redis.
+//! `INFO` also sees those that have been emptied since. Workers sample the sizes ten times a
+//! second, so a buffer that fills and empties between two samples is missed, as it is in Redis.
 
 use std::time::Duration;
 

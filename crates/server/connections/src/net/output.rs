@@ -136,7 +136,8 @@ impl OutputBuffer {
         self.bytes.len() - self.written + self.shared.unsent_bytes()
     }
 
-    /// Returns the number of [`pending_bytes`](OutputBuffer::pending_bytes) bytes, excluding the most recent reply.
+    /// Returns the number of [`pending_bytes`](OutputBuffer::pending_bytes) bytes, excluding the
+    /// most recent reply.
     #[inline]
     pub fn backlog_bytes(&self) -> usize {
         self.pending_bytes().saturating_sub(self.newest)
@@ -287,8 +288,8 @@ impl OutputBuffer {
         self.waits.next_slowlog_candidate(self.released)
     }
 
-    /// [Releases](OutputBuffer::release_completed_replies) the replies of completed batches, and returns the bytes that can
-    /// be sent now.
+    /// [Releases](OutputBuffer::release_completed_replies) the replies of completed batches, and
+    /// returns the bytes that can be sent now.
     #[cfg(test)]
     pub fn sendable(
         &mut self,

@@ -207,8 +207,9 @@ impl SubscriberRegistry {
         publication
     }
 
-    /// Resolves a message's recipients like [`build_publication`](SubscriberRegistry::build_publication), but adds the deliveries
-    /// to an existing publication.
+    /// Resolves a message's recipients like
+    /// [`build_publication`](SubscriberRegistry::build_publication), but adds the deliveries to an
+    /// existing publication.
     pub fn add_message(
         &self,
         publication: &mut Publication,

@@ -24,7 +24,8 @@ pub struct SessionHandover {
     login: Option<(Vec<u8>, PasswordDigest)>,
     /// Whether the follower has accepted the client as `default` without a password.
     is_anonymous: bool,
-    /// Whether the client has connected to the follower's `forward-port`, whose number may differ from the leader's.
+    /// Whether the client has connected to the follower's `forward-port`, whose number may differ
+    /// from the leader's.
     is_at_forward_port: bool,
 }
 

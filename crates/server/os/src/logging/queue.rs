@@ -1,9 +1,9 @@
 //! The bounded queue between the threads that log and the one thread that writes the log.
 //!
-//! A write to standard error blocks while its pipe is full, and a write to a file blocks while its disk
-//! hangs. A thread that logs may hold locks on which all clients depend, so it must never do that write
-//! itself. It appends to this queue instead. If the queue is full, the line is dropped and counted, and the
-//! log reports the number once it has caught up.
+//! A write to standard error blocks while its pipe is full, and a write to a file blocks while its
+//! disk hangs. A thread that logs may hold locks on which all clients depend, so it must never do
+//! that write itself. It appends to this queue instead. If the queue is full, the line is dropped
+//! and counted, and the log reports the number once it has caught up.
 //!
 //! A process has one log, so the state is global. That also lets a signal handler [`flush`] it.
 
@@ -111,8 +111,8 @@ pub fn dropped_lines() -> u64 {
 
 /// Waits until the lines that are queued now are written. Call this before the process exits.
 ///
-/// It gives up after about a second if the log is blocked, and after about five if it is slow. It neither
-/// locks nor allocates, so a signal handler may call it.
+/// It gives up after about a second if the log is blocked, and after about five if it is slow. It
+/// neither locks nor allocates, so a signal handler may call it.
 pub fn flush() {
     let accepted = ACCEPTED.load(Ordering::SeqCst);
     let mut finished = FINISHED.load(Ordering::SeqCst);

@@ -75,8 +75,8 @@ impl Health {
         })
     }
 
-    /// Returns only the current write problem, if any. This is cheaper than [`Health::check`], which
-    /// visits every replica several times.
+    /// Returns only the current write problem, if any. This is cheaper than [`Health::check`],
+    /// which visits every replica several times.
     pub fn current_issue(slot: &ServerSlot) -> Option<HealthIssue> {
         Health::with(slot, |_| None).trouble
     }
@@ -92,7 +92,8 @@ impl Health {
             let problem = server.shutdown_reason().map(ToString::to_string);
             return Health { phase: LifecyclePhase::Ending, trouble: None, problem };
         }
-        // This comes before all checks that take locks, because the stuck thread may hold one of them.
+        // This comes before all checks that take locks, because the stuck thread may hold one of
+        // them.
         if let Some(stall) = server.watchdog.stall() {
             let trouble = Some(HealthIssue::Stalled(stall));
             return Health {

@@ -26,8 +26,8 @@
 //! # Invariants
 //! - Threads that serve clients never wait for this module. It modifies the server only through
 //!   commands issued by a user who has logged in to the console.
-//! - Every connection is closed within [`CONNECTION_TIMEOUT`]. If there are too many, the oldest is closed
-//!   early.
+//! - Every connection is closed within [`CONNECTION_TIMEOUT`]. If there are too many, the oldest is
+//!   closed early.
 
 mod console;
 mod health;

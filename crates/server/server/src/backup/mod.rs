@@ -123,15 +123,16 @@ pub(crate) struct Threads {
 }
 
 impl Threads {
-    /// Joins the threads and runs the [`final_round`]. Must be called after the last reply to a client,
-    /// and before the committer stops.
+    /// Joins the threads and runs the [`final_round`]. Must be called after the last reply to a
+    /// client, and before the committer stops.
     ///
     /// # Errors
     /// If the backup of a single server may lack acknowledged writes.
     pub fn finish(self, server: &Server) -> Result<()> {
         self.fulls.join().expect("the thread does not panic");
         let logs = self.logs.join().expect("the thread does not panic");
-        // In a cluster, the next leaders continue. During the first load, no write was acknowledged.
+        // In a cluster, the next leaders continue. During the first load, no write was
+        // acknowledged.
         let is_first_load = server.loading.is_active() && !server.loading.is_replacing();
         if server.cluster.is_some() || is_first_load {
             return Ok(());

@@ -95,7 +95,8 @@ fn forget_lost_shards(backups: &BackupProgress, cluster: Option<&ClusterHandle>)
 }
 
 impl Shipping {
-    /// Writes the new changes, and updates the shard's progress. Logs only the first of consecutive failures.
+    /// Writes the new changes, and updates the shard's progress. Logs only the first of consecutive
+    /// failures.
     fn run_round(&mut self, root: &Archive, shard: &LedShard<'_>, round: u64) {
         let backups = &shard.server.backups;
         backups.shards.lock().entry(shard.id).or_insert_with(|| ShardProgress::since(now()));

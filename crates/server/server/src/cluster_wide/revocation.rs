@@ -14,7 +14,8 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::proxy::replicated::ReplicatedServerState;
 
-/// Hashes a user's ACL line for [`Client::authored_acl_rules`]. `line` is `None` for a deleted user.
+/// Hashes a user's ACL line for [`Client::authored_acl_rules`]. `line` is `None` for a deleted
+/// user.
 pub(super) fn hash_acl_line(line: Option<&[u8]>) -> u64 {
     xxh3_64(line.unwrap_or_default())
 }

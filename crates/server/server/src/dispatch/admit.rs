@@ -98,7 +98,8 @@ impl RequestExecutor<'_> {
         if data.should_throttle_writes() {
             self.wait_for_compaction(session, spec)?;
         }
-        // A replication stream has no memory limit, and its primary would disconnect a replica that lags.
+        // A replication stream has no memory limit, and its primary would disconnect a replica that
+        // lags.
         if spec.may_write()
             && args.total_bytes() > LONG_WRITE
             && !session.request_origin().is_trusted()

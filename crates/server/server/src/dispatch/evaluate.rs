@@ -1,9 +1,9 @@
 //! The stages that every request passes through, implemented in this order by
 //! [`RequestExecutor::pass_stages`].
 //!
-//! In each *round*, a worker serves all its ready connections, giving each one a [`RequestExecutor`]. After
-//! parsing a request, looking up its command and checking the number of arguments, it runs five
-//! stages:
+//! In each *round*, a worker serves all its ready connections, giving each one a
+//! [`RequestExecutor`]. After parsing a request, looking up its command and checking the number of
+//! arguments, it runs five stages:
 //!
 //! 1. [**Admit**](super::admit) decides whether the client may run the request now. It checks
 //!    `CLIENT PAUSE`, authentication, permissions, and whether the server is loading or read-only.
@@ -15,10 +15,11 @@
 //!    locked its keys. The queue stays locked for the following requests of the same turn.
 //! 4. [**Run**](super::execute) executes the command, transaction or script as one
 //!    [unit](crate::run::unit), adding its writes to the queue's open batch. The unit is rolled
-//!    back if it hits a limit specific to this server or [needs](aryavarth_keyspace::error::RestartReason)
-//!    to be retried. Long-running work is also rolled back, and becomes a *job* for another thread.
-//!    After an error that Redis would also return, the unit's earlier writes are kept. In a
-//!    cluster, a read then [confirms](super::confirm) that this node is still the leader.
+//!    back if it hits a limit specific to this server or
+//!    [needs](aryavarth_keyspace::error::RestartReason) to be retried. Long-running work is also
+//!    rolled back, and becomes a *job* for another thread. After an error that Redis would also
+//!    return, the unit's earlier writes are kept. In a cluster, a read then
+//!    [confirms](super::confirm) that this node is still the leader.
 //! 5. [**Reply**](super::reply) commits the unit, so that it can no longer be rolled back, and
 //!    serves the clients blocked on its keys. The worker proposes the batch to the log at the end
 //!    of its round, and sends the reply and any published messages once the batch is durable. Jobs

@@ -107,8 +107,8 @@ impl RequestExecutor<'_> {
     }
 }
 
-/// A request for a known command. Its methods decide which node answers it, forward it, and confirm the
-/// leadership after its evaluation.
+/// A request for a known command. Its methods decide which node answers it, forward it, and confirm
+/// the leadership after its evaluation.
 pub(super) struct RoutedRequest<'r, 's> {
     pub turn: &'r mut RequestExecutor<'s>,
     pub server: &'s Arc<Server>,
@@ -452,8 +452,8 @@ pub(super) fn wait_for_route(server: &Server, session: &mut Session) -> Route {
     }
 }
 
-/// Retries the command after [`RETRY_DELAY`], or rejects it if it has timed out. Unlike [`wait_for_route`],
-/// this does not wait for a route change.
+/// Retries the command after [`RETRY_DELAY`], or rejects it if it has timed out. Unlike
+/// [`wait_for_route`], this does not wait for a route change.
 pub(super) fn retry_soon(server: &Server, session: &mut Session) -> Route {
     match time_left(server, session) {
         Some(_) => Route::Later(Wait::Until(clock::monotonic() + RETRY_DELAY)),

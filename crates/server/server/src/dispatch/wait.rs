@@ -1,13 +1,14 @@
 //! Defines everything that a connection can wait for, and how each wait ends.
 //!
 //! Some waits end with an event for that connection, such as the result of its job. The others are
-//! [polled](Wait::is_polled): the worker calls [`Wait::is_over`] before it sleeps, and a thread that
-//! changes the condition wakes the workers afterwards. No wake-up can be lost in between, so only a
-//! [deadline](Wait::deadline) needs a timer.
+//! [polled](Wait::is_polled): the worker calls [`Wait::is_over`] before it sleeps, and a thread
+//! that changes the condition wakes the workers afterwards. No wake-up can be lost in between, so
+//! only a [deadline](Wait::deadline) needs a timer.
 //!
 //! Commands do not choose a [`Wait`] themselves. A command either fails with a
-//! [`RestartReason`](aryavarth_keyspace::error::RestartReason), and is rolled back and retried, or succeeds and hands over
-//! [`DeferredWork`](aryavarth_keyspace::handles::context::DeferredWork). Dispatch derives the wait from that.
+//! [`RestartReason`](aryavarth_keyspace::error::RestartReason), and is rolled back and retried, or
+//! succeeds and hands over [`DeferredWork`](aryavarth_keyspace::handles::context::DeferredWork).
+//! Dispatch derives the wait from that.
 
 use std::time::Duration;
 
@@ -71,7 +72,8 @@ impl Wait {
         Wait::FullQueue { queue_id, completed, has_lease: lease.is_some() }
     }
 
-    /// Returns whether the worker has to call [`is_over`](Self::is_over) to detect the end of the wait.
+    /// Returns whether the worker has to call [`is_over`](Self::is_over) to detect the end of the
+    /// wait.
     pub(crate) fn is_polled(self) -> bool {
         !matches!(
             self,
@@ -87,7 +89,8 @@ impl Wait {
         }
     }
 
-    /// Returns whether a polled wait has ended by `now`. If not, `worker` is woken when that changes.
+    /// Returns whether a polled wait has ended by `now`. If not, `worker` is woken when that
+    /// changes.
     pub(crate) fn is_over(self, server: &Server, worker: &WorkerHandle, now: Duration) -> bool {
         let data = &server.data;
         match self {

@@ -1,8 +1,10 @@
-//! Tracks where clients find their keys during a replacement of all data, and which jobs still use an earlier view.
+//! Tracks where clients find their keys during a replacement of all data, and which jobs still use
+//! an earlier view.
 //!
-//! Each [`KeyView`] is correct until the next step of the replacement changes keys. A request reads the view once, when it
-//! is admitted. A request that runs on its worker is repeated if the view has changed by its end. A job on another thread
-//! cannot be repeated, so it pins its view, and the next step waits until no earlier view is pinned.
+//! Each [`KeyView`] is correct until the next step of the replacement changes keys. A request reads
+//! the view once, when it is admitted. A request that runs on its worker is repeated if the view
+//! has changed by its end. A job on another thread cannot be repeated, so it pins its view, and the
+//! next step waits until no earlier view is pinned.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst};
@@ -46,7 +48,8 @@ impl KeyViews {
         clock::monotonic().saturating_sub(Duration::from_micros(self.changed_at.load(SeqCst)))
     }
 
-    /// Pins a view. The caller must check afterwards that it is still current, or must hold the lock of a write queue.
+    /// Pins a view. The caller must check afterwards that it is still current, or must hold the
+    /// lock of a write queue.
     pub fn pin(&self, view: KeyView) -> PinnedView {
         let pins = &self.pins[view as usize];
         pins.fetch_add(1, SeqCst);

@@ -1,5 +1,5 @@
-//! The work of `aryavarth cluster fork`, which the command line delegates to this program because it
-//! does not link the code of a cluster.
+//! The work of `aryavarth cluster fork`, which the command line delegates to this program because
+//! it does not link the code of a cluster.
 //!
 //! ```text
 //!  --fork text|json DIRECTORY…

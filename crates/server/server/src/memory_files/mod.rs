@@ -1,10 +1,10 @@
 //! Keeps files that take memory within the [budget](crate::memory_budget).
 //!
-//! Files take memory if they are on a tmpfs, or if a [transient](crate::transient) store has them on
-//! the heap. The kernel cannot reclaim such memory, and it kills the process instead of reporting a
-//! full disk. So this module presents the budget to the store as a small volume: it reports what is
-//! left as free space, and refuses to extend a file beyond that. Compaction, the reserve and eviction
-//! then work as they do on any other volume.
+//! Files take memory if they are on a tmpfs, or if a [transient](crate::transient) store has them
+//! on the heap. The kernel cannot reclaim such memory, and it kills the process instead of
+//! reporting a full disk. So this module presents the budget to the store as a small volume: it
+//! reports what is left as free space, and refuses to extend a file beyond that. Compaction, the
+//! reserve and eviction then work as they do on any other volume.
 //!
 //! The budget can fall below what the files already use, for example when clients take memory. The
 //! size of that volume then follows in steps, by giving up whatever is free, which makes the store
@@ -64,8 +64,8 @@ impl BudgetedStorage {
         BudgetedStorage { disk, files: Arc::default() }
     }
 
-    /// Returns the storage for a store in `directory`, which is an absolute path that need not exist
-    /// yet. If it is on a tmpfs, the files below it are limited.
+    /// Returns the storage for a store in `directory`, which is an absolute path that need not
+    /// exist yet. If it is on a tmpfs, the files below it are limited.
     pub fn in_directory(real: Arc<dyn Disk>, directory: &Path) -> BudgetedStorage {
         let Some(tmpfs) = Tmpfs::containing(&directory.join(aryavarth::SEGMENTS)) else {
             return BudgetedStorage::unlimited(real);
@@ -107,8 +107,8 @@ impl MemoryFiles {
         })
     }
 
-    /// Applies a new [`MemoryBudget::files`](crate::memory_budget::MemoryBudget::files) to a store with this
-    /// `fullness`.
+    /// Applies a new [`MemoryBudget::files`](crate::memory_budget::MemoryBudget::files) to a store
+    /// with this `fullness`.
     pub fn set_budget(&self, budget: u64, fullness: DiskFullness) {
         let used = self.current().total();
         let mut limits = self.limits.lock();

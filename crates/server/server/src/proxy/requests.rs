@@ -9,8 +9,8 @@ use super::keyspace::shards::ShardWithSlots;
 const HAS_USER: u8 = 1;
 const HAS_DATABASE: u8 = 2;
 const HAS_CONDITION: u8 = 4;
-/// The message sent by [`unblock_forwarded_commands`]: a protocol version and a dedicated flag, with no
-/// requests.
+/// The message sent by [`unblock_forwarded_commands`]: a protocol version and a dedicated flag,
+/// with no requests.
 pub(super) const RECALL: &[u8] = &[2, 8];
 
 /// Whether it would be harmful to execute a request twice.

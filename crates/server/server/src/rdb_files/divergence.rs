@@ -134,8 +134,9 @@ fn judge(config: &Config, sources: &ConfigSources, role: Role, folder: &Path) ->
     }
 }
 
-/// Refuses an RDB file that has appeared after the server set its own aside. Many entry points fetch a
-/// backup whenever that file is missing, so the operator may not want the data to be replaced.
+/// Refuses an RDB file that has appeared after the server set its own aside. Many entry points
+/// fetch a backup whenever that file is missing, so the operator may not want the data to be
+/// replaced.
 fn check_last_save(config: &Config, changed: &[PathBuf]) -> Result<(), String> {
     let dump = dump_path(config);
     let outdated = outdated_path(config);
@@ -341,7 +342,8 @@ impl Inspection<'_> {
             check_readable(config, &files).map_err(io::Error::other)?;
             return Ok(Fate::Discarded);
         }
-        // The store is not smaller than an RDB file, but may be much smaller than append-only files.
+        // The store is not smaller than an RDB file, but may be much smaller than append-only
+        // files.
         let dump = dump_path(config);
         let needed = if files.contains(&dump) { dump.metadata()?.len() } else { 0 };
         earlier_store::check_disk_space(&config.dir, self.folder, needed).map(|()| Fate::Kept)

@@ -108,8 +108,8 @@ impl Dump {
         take().map_err(|error| io::Error::other(error.to_string()))
     }
 
-    /// Like [`begin`](Dump::begin), but with a choice of basis. With [`DumpBasis::Copy`], writes are
-    /// also blocked while the store's files are hard-linked.
+    /// Like [`begin`](Dump::begin), but with a choice of basis. With [`DumpBasis::Copy`], writes
+    /// are also blocked while the store's files are hard-linked.
     pub fn begin_with_basis<T>(
         server: &Server,
         queue_ids: QueueIds,
@@ -132,7 +132,8 @@ impl Dump {
         Ok((dump, observed))
     }
 
-    /// Calls `add` with the commands that create the keys of these slots. Returns the number of keys.
+    /// Calls `add` with the commands that create the keys of these slots. Returns the number of
+    /// keys.
     pub fn for_each_command(
         &self,
         slots: RangeInclusive<u16>,

@@ -321,7 +321,8 @@ impl Loader<'_> {
         LoadError::Refused { path: self.path.clone(), offset, detail }
     }
 
-    /// Runs the commands of an append-only file. The last one may be truncated, as after a power cut.
+    /// Runs the commands of an append-only file. The last one may be truncated, as after a power
+    /// cut.
     fn commands(&mut self, file: impl BufRead, from: u64) -> Result<(), LoadError> {
         let mut commands = AofCommandReader::new(file, from).with_memory_limit(memory_for_input());
         loop {

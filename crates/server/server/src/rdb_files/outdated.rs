@@ -39,7 +39,8 @@ use super::save::dump_path;
 /// The first line of the placeholder that replaces an RDB file deleted to free up space.
 const PLACEHOLDER: &str = "The previous RDB file was removed to make room for the next one.\n";
 
-/// Returns whether `file` is just the placeholder left by [`PreviousRdbFile::delete_to_free_space`].
+/// Returns whether `file` is just the placeholder left by
+/// [`PreviousRdbFile::delete_to_free_space`].
 pub(super) fn is_placeholder(file: &Path) -> bool {
     let mut start = [0; PLACEHOLDER.len()];
     let read = fs::File::open(file).and_then(|file| file.read_exact_at(&mut start, 0));
@@ -76,8 +77,8 @@ impl<'c> PreviousRdbFile<'c> {
             return Ok(());
         }
         self.remove_outdated()?;
-        // An operator may have put an earlier file of this store here. It is kept now, because under
-        // the outdated name it would be taken for the last save, and removed.
+        // An operator may have put an earlier file of this store here. It is kept now, because
+        // under the outdated name it would be taken for the last save, and removed.
         if self.is_removable(&self.in_place) && self.is_backup_of_operator() {
             own_files::preserve_originals(self.config, std::slice::from_ref(&self.in_place))?;
         }
@@ -115,7 +116,8 @@ impl<'c> PreviousRdbFile<'c> {
         writeln!(create_private(&self.outdated)?, "{PLACEHOLDER}{name} {mark}")
     }
 
-    /// Returns the number of bytes that [`delete_to_free_space`](PreviousRdbFile::delete_to_free_space) would free.
+    /// Returns the number of bytes that
+    /// [`delete_to_free_space`](PreviousRdbFile::delete_to_free_space) would free.
     pub fn reclaimable_bytes(&self) -> u64 {
         let path = self.path();
         let is_kept = !self.is_removable(path) || self.is_backup_of_operator();

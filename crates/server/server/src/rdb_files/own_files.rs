@@ -191,8 +191,8 @@ pub(super) fn preserve_originals(config: &Config, files: &[PathBuf]) -> io::Resu
     preserve_originals_as(config, &named)
 }
 
-/// Like [`preserve_originals`], but takes each file with the name to give it. An existing folder with identical
-/// files is reused, so that a file restored at every startup is preserved only once.
+/// Like [`preserve_originals`], but takes each file with the name to give it. An existing folder
+/// with identical files is reused, so that a file restored at every startup is preserved only once.
 pub(super) fn preserve_originals_as(
     config: &Config,
     files: &[(&Path, &Path)],

@@ -49,8 +49,8 @@ impl RecentKeys {
     }
 
     /// Adds the key name to each permanent error, keeping only the first such error per key. Call
-    /// this with the result of every [`CommandApplier::flush`](super::CommandApplier::flush) and the same
-    /// `in_flight` argument, which must be 0 or 1.
+    /// this with the result of every [`CommandApplier::flush`](super::CommandApplier::flush) and
+    /// the same `in_flight` argument, which must be 0 or 1.
     pub fn annotate_rejections(
         &mut self,
         mut refusals: Vec<RejectedCommand>,

@@ -89,7 +89,8 @@ pub(crate) fn save(server: &Server, at_shutdown: ShutdownBehavior) -> CommandRes
             Ok(())
         }
         Err(error) => {
-            // An aborted save leaves the file in place, because `SHUTDOWN NOSAVE` must not rename it.
+            // An aborted save leaves the file in place, because `SHUTDOWN NOSAVE` must not rename
+            // it.
             let is_aborted =
                 at_shutdown == ShutdownBehavior::Abort && server.data.shutdown().is_requested();
             let error = if is_aborted { error } else { after_failure(server, error) };
@@ -189,10 +190,11 @@ fn replace_file(server: &Server, at_shutdown: ShutdownBehavior) -> CommandResult
     })
 }
 
-/// Removes the previous file if the new one fits only without it, and fails if it does not fit at all.
+/// Removes the previous file if the new one fits only without it, and fails if it does not fit at
+/// all.
 ///
-/// `length` returns the exact length of the new file. It reads all data, so it is called only if the
-/// volume is nearly too small.
+/// `length` returns the exact length of the new file. It reads all data, so it is called only if
+/// the volume is nearly too small.
 fn make_room(
     server: &Server,
     previous: &PreviousRdbFile<'_>,
@@ -234,8 +236,8 @@ pub(crate) fn write_file(
     NewFile::of(config, dump, &proceed)?.write(path, &proceed)
 }
 
-/// A snapshot of the data that is about to be written as an RDB file. Its methods call the `proceed`
-/// callback regularly, which cancels the work by returning an error.
+/// A snapshot of the data that is about to be written as an RDB file. Its methods call the
+/// `proceed` callback regularly, which cancels the work by returning an error.
 struct NewFile {
     dump: Dump,
     format: Format,

@@ -37,8 +37,8 @@ use crate::server::Server;
 
 /// How often the save points are checked.
 const TICK: Duration = Duration::from_millis(250);
-/// After a failed save, the next attempt waits this many times as long as the failed one took, so that
-/// a lasting failure does not keep the disk busy.
+/// After a failed save, the next attempt waits this many times as long as the failed one took, so
+/// that a lasting failure does not keep the disk busy.
 const RETRY_FACTOR: u32 = 10;
 const MIN_RETRY_DELAY: Duration = Duration::from_secs(5);
 /// How often the list of known files is refreshed. A file that was deleted or rewritten at least

@@ -71,11 +71,12 @@ pub(super) fn format_mebibytes(bytes: u64) -> String {
     format!("{:.1} MiB", bytes as f64 / MIB as f64)
 }
 
-/// Warns if the volume is too small to save the data that was just loaded, or to load a backup of it.
+/// Warns if the volume is too small to save the data that was just loaded, or to load a backup of
+/// it.
 ///
 /// Redis needs room for two RDB files. This server also has its store, keeps the files that it has
-/// loaded, and keeps the store while a backup is loaded. So a volume that was large enough for Redis
-/// may be too small, and the operator should learn that now, rather than during an emergency.
+/// loaded, and keeps the store while a backup is loaded. So a volume that was large enough for
+/// Redis may be too small, and the operator should learn that now, rather than during an emergency.
 pub(super) fn warn_if_volume_too_small(config: &Config, stats: &Stats) {
     let loaded = dump_path(config);
     let files = 1 + u64::from(maintains_aof(config));

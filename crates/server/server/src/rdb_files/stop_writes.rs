@@ -1,12 +1,13 @@
 //! `stop-writes-on-bgsave-error no`, which asks the server to accept writes that it cannot save.
 //!
-//! A failed save never stops writes here, and a server that keeps nothing continues in memory when its
-//! disk is full. A server that keeps its data cannot do that, because it would acknowledge writes that
-//! are not in its log. A Redis with `appendonly yes` refuses them too, whatever this setting says.
+//! A failed save never stops writes here, and a server that keeps nothing continues in memory when
+//! its disk is full. A server that keeps its data cannot do that, because it would acknowledge
+//! writes that are not in its log. A Redis with `appendonly yes` refuses them too, whatever this
+//! setting says.
 //!
-//! Many files and applications set the option as a precaution, and they must still start. So the value
-//! is accepted with a warning while there is space. `CONFIG SET` refuses it only while the disk is
-//! full, when its sender expects writes to resume.
+//! Many files and applications set the option as a precaution, and they must still start. So the
+//! value is accepted with a warning while there is space. `CONFIG SET` refuses it only while the
+//! disk is full, when its sender expects writes to resume.
 
 use aryavarth::DiskFullness;
 use aryavarth_settings::{Config, SetError, Switch};

@@ -67,9 +67,9 @@ impl<'s> StagingLoader<'s> {
         self.add_each(packed, |_, _| offset)
     }
 
-    /// Adds encoded commands like [`add`](StagingLoader::add), and returns each command's database and
-    /// first key, which is empty if it has none. The offset reported for a rejected command is its
-    /// index in this list.
+    /// Adds encoded commands like [`add`](StagingLoader::add), and returns each command's database
+    /// and first key, which is empty if it has none. The offset reported for a rejected command is
+    /// its index in this list.
     ///
     /// # Errors
     /// Fails if a command is malformed or not allowed.

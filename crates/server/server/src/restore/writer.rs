@@ -121,7 +121,8 @@ impl<'s> RestoreWriter<'s> {
         Ok(())
     }
 
-    /// Sends the batch, and waits for all earlier ones. If `in_flight` is 0, also waits for this one.
+    /// Sends the batch, and waits for all earlier ones. If `in_flight` is 0, also waits for this
+    /// one.
     pub fn flush(&mut self, in_flight: usize) -> Result<()> {
         let mut refusals = VecDeque::from(self.applier.flush(in_flight).map_err(failed)?);
         let earlier = std::mem::replace(&mut self.sent, self.count);
@@ -191,7 +192,8 @@ impl<'s> RestoreWriter<'s> {
         let inherited = self.corrupt.get(&source).cloned();
         match (&inherited, &error) {
             _ if !removes_source => {}
-            // The command has failed for another reason, so the source remains although it should not.
+            // The command has failed for another reason, so the source remains although it should
+            // not.
             (None, Some(error)) => _ = self.corrupt.insert(source, error.clone()),
             _ => _ = self.corrupt.remove(&source),
         }

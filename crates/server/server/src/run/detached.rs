@@ -1,5 +1,5 @@
-//! Runs a [unit](super::unit) on a thread other than the worker of its connection. Its writes stay in a
-//! private queue until the commit.
+//! Runs a [unit](super::unit) on a thread other than the worker of its connection. Its writes stay
+//! in a private queue until the commit.
 //!
 //! ```text
 //!  committed data ─▶ commands ─▶ effects in a private queue ─▶ one batch for the shard's queue

@@ -1,24 +1,26 @@
 //! Moves a [unit](super::unit) from its worker to another thread.
 //!
-//! A worker serves many connections, so it must not run anything that takes long or blocks. Such a unit
-//! is rolled back on the worker and passed to [`start`], whether it is a command, a script or a
-//! transaction. It implements [`MovedUnit`] to declare its locks and to supply its body, and this module
-//! performs the same steps for all of them:
+//! A worker serves many connections, so it must not run anything that takes long or blocks. Such a
+//! unit is rolled back on the worker and passed to [`start`], whether it is a command, a script or
+//! a transaction. It implements [`MovedUnit`] to declare its locks and to supply its body, and this
+//! module performs the same steps for all of them:
 //!
 //! ```text
 //!  prepare ─▶ lock the catalog ─▶ lock the keys ─▶ take a snapshot ─▶ run ─▶ commit ─▶ reply
 //!             └──────────── each only if the `LockPlan` asks for it ┘
 //! ```
 //!
-//! For example, a large `SUNIONSTORE` locks its keys and reads from a snapshot, whereas `SUNION` needs
-//! only the snapshot. The writes stay in a [private queue](super::detached) until the commit, so other
-//! clients can read all keys and write the unlocked ones concurrently.
+//! For example, a large `SUNIONSTORE` locks its keys and reads from a snapshot, whereas `SUNION`
+//! needs only the snapshot. The writes stay in a [private queue](super::detached) until the commit,
+//! so other clients can read all keys and write the unlocked ones concurrently.
 //!
 //! # Invariants
-//! - Locks are taken in one order: the lent session, the catalog, and then the keys, by ascending queue.
-//! - Writes commit only under a lock that was taken before the unit read anything. A unit that writes
-//!   unexpectedly, or whose snapshot has ended, therefore runs again under a lock. A unit with
-//!   [`Isolation::None`] never runs again, because its effects on the server cannot be rolled back.
+//! - Locks are taken in one order: the lent session, the catalog, and then the keys, by ascending
+//!   queue.
+//! - Writes commit only under a lock that was taken before the unit read anything. A unit that
+//!   writes unexpectedly, or whose snapshot has ended, therefore runs again under a lock. A unit
+//!   with [`Isolation::None`] never runs again, because its effects on the server cannot be rolled
+//!   back.
 
 use std::sync::Arc;
 
@@ -75,7 +77,8 @@ impl LockPlan {
 pub(super) enum Isolation {
     /// The unit uses no keys, and its result stands even if the leader changes.
     None,
-    /// The unit uses no keys, but fails if this node loses the leadership under which it was routed.
+    /// The unit uses no keys, but fails if this node loses the leadership under which it was
+    /// routed.
     Leadership,
     /// The unit reads from a snapshot that contains all earlier writes to these queues.
     Snapshot(QueueIds),
@@ -90,8 +93,8 @@ pub(super) enum Isolation {
 pub(super) enum LockScope {
     /// The unit's [keys](MovedUnit::keys), which it may read in any database.
     Keys,
-    /// The unit's keys, which it reads only in the selected database. Its large collections are then
-    /// known in advance, so the elements of other deleted collections can still be removed.
+    /// The unit's keys, which it reads only in the selected database. Its large collections are
+    /// then known in advance, so the elements of other deleted collections can still be removed.
     KeysOfDatabase,
     /// All keys of the unit's shard.
     Shard,
@@ -109,8 +112,8 @@ pub(super) trait MovedUnit: Send + 'static {
     /// Returns the locks that the unit needs. `queue_id` is the queue of its keys.
     fn locks(&self, data: &Data, queue_id: QueueId) -> LockPlan;
 
-    /// Runs the body. If it succeeds, the unit commits, and the returned job then completes the reply
-    /// without any lock. If it fails, the unit is rolled back.
+    /// Runs the body. If it succeeds, the unit commits, and the returned job then completes the
+    /// reply without any lock. If it fails, the unit is rolled back.
     fn run(
         &self,
         cx: &mut ServerContext<'_, '_>,
@@ -127,8 +130,8 @@ pub(super) trait MovedUnit: Send + 'static {
         Ok(())
     }
 
-    /// Checks a precondition once the write lock is held. Returns `false` if the unit has written its
-    /// reply, and must neither run nor commit.
+    /// Checks a precondition once the write lock is held. Returns `false` if the unit has written
+    /// its reply, and must neither run nor commit.
     fn may_run(
         &self,
         _data: &Data,
@@ -138,8 +141,8 @@ pub(super) trait MovedUnit: Send + 'static {
         Ok(true)
     }
 
-    /// Calls `work` with the session in which the unit runs and commits. By default this is a temporary
-    /// copy, so changes to it do not reach the connection.
+    /// Calls `work` with the session in which the unit runs and commits. By default this is a
+    /// temporary copy, so changes to it do not reach the connection.
     fn with_session(
         &self,
         _server: &Server,
@@ -152,9 +155,10 @@ pub(super) trait MovedUnit: Send + 'static {
 
 /// Runs `unit` on another thread, while its connection waits for the reply.
 ///
-/// The caller may already have [lent](Session::lend) its session to `unit`. The connection keeps its
-/// sender and database during a loan, so both are still copied correctly. The copy lacks the tracking
-/// mode, however, so such a unit must run in the lent session by overriding [`MovedUnit::with_session`].
+/// The caller may already have [lent](Session::lend) its session to `unit`. The connection keeps
+/// its sender and database during a loan, so both are still copied correctly. The copy lacks the
+/// tracking mode, however, so such a unit must run in the lent session by overriding
+/// [`MovedUnit::with_session`].
 pub(super) fn start(
     cx: &mut ServerContext<'_, '_>,
     unit: impl MovedUnit,

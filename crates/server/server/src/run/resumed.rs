@@ -1,9 +1,9 @@
 //! Runs a blocked command, such as `BLPOP`, again after one of its keys was written.
 //!
-//! The command runs as a [unit](super::unit) on the thread of the writer, which still holds the queue,
-//! so that no other client can take the element first. The blocked client may time out or disconnect
-//! concurrently on its own worker. The unit therefore ends by claiming the client, and is rolled back if
-//! that fails, because nobody would receive the popped element.
+//! The command runs as a [unit](super::unit) on the thread of the writer, which still holds the
+//! queue, so that no other client can take the element first. The blocked client may time out or
+//! disconnect concurrently on its own worker. The unit therefore ends by claiming the client, and
+//! is rolled back if that fails, because nobody would receive the popped element.
 
 use aryavarth_acl::LogContext;
 use aryavarth_connections::net::has_peer_closed;

@@ -367,8 +367,8 @@ fn is_ended_by(error: &CommandError, transaction: &Transaction, session: &Sessio
     }
 }
 
-/// Refuses a transaction if the log would refuse the writes of one of its commands now. Otherwise only
-/// part of the transaction would take effect.
+/// Refuses a transaction if the log would refuse the writes of one of its commands now. Otherwise
+/// only part of the transaction would take effect.
 fn check_log(state: &QueueState, transaction: &Transaction) -> CommandResult {
     let refusal = match (transaction.any_has_flag(Flags::DENYOOM), transaction.may_write()) {
         (true, _) => state.growth_error(),
@@ -378,7 +378,8 @@ fn check_log(state: &QueueState, transaction: &Transaction) -> CommandResult {
     refusal.map_or(Ok(()), |error| Err(aborted(&error.to_string())))
 }
 
-/// Fails before the first command if the transaction writes, and one of its keys has a corrupt record.
+/// Fails before the first command if the transaction writes, and one of its keys has a corrupt
+/// record.
 fn check_keys(cx: &mut ServerContext<'_, '_>, transaction: &Transaction) -> CommandResult {
     if !transaction.may_write() {
         return Ok(());

@@ -240,8 +240,8 @@ impl ServerContext<'_, '_> {
             reply.roll_back_to(replied);
             self.turn.unit.effects.truncate(effects);
             self.turn.unit.memory.shrink_to(memory);
-            // The client of a resumed command may have moved on and selected another database, which
-            // `select` would overwrite in `CLIENT LIST`.
+            // The client of a resumed command may have moved on and selected another database,
+            // which `select` would overwrite in `CLIENT LIST`.
             if self.session.database() != database {
                 self.session.select(database);
             }

@@ -85,8 +85,9 @@ impl IndexPermissions {
         Ok(())
     }
 
-    /// Like [`apply_checked`](IndexPermissions::apply_checked), for a command that supplies whole catalog entries. The
-    /// user must also be allowed to run the command that would normally make each change.
+    /// Like [`apply_checked`](IndexPermissions::apply_checked), for a command that supplies whole
+    /// catalog entries. The user must also be allowed to run the command that would normally make
+    /// each change.
     pub fn apply_entries_checked(
         &self,
         catalog: &mut Catalog,

@@ -2,8 +2,8 @@
 //!
 //! A warning must come early enough for a person to act, but must not appear for a certificate that
 //! is renewed automatically. Issuers such as cert-manager renew when a third of the lifetime is
-//! left, and that lifetime may be only a day. So warnings begin in the last quarter of the lifetime,
-//! but no earlier than 30 days before its end.
+//! left, and that lifetime may be only a day. So warnings begin in the last quarter of the
+//! lifetime, but no earlier than 30 days before its end.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -96,8 +96,8 @@ impl Expiries {
         chain
     }
 
-    /// Records the expiry of the authority that has issued `chain`, or else the latest expiry in the
-    /// file. A bundle often retains authorities that have expired, and that nothing depends on.
+    /// Records the expiry of the authority that has issued `chain`, or else the latest expiry in
+    /// the file. A bundle often retains authorities that have expired, and that nothing depends on.
     fn note_peer_authorities(&self, path: Option<&PathBuf>, chain: &[Certificate]) {
         let file = CertificateFile::PeerAuthorities;
         let Some(path) = path else { return };

@@ -21,8 +21,8 @@ use super::file::{CopyAttempt, TransientFile};
 use super::location::TransientLocation;
 use crate::memory_files::{BudgetedStorage, MemoryFiles};
 
-/// Temporary files up to this size stay in memory, and are never refused, because the store replaces
-/// its manifest through one.
+/// Temporary files up to this size stay in memory, and are never refused, because the store
+/// replaces its manifest through one.
 const SMALL_FILE: u64 = 256 << 10;
 const LOCK: &str = "lock";
 

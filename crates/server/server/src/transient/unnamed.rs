@@ -6,8 +6,8 @@
 //! ```
 //!
 //! The head grows only while the tail is empty, so a byte never moves once it is allocated, and
-//! nothing is copied when the volume fills. Each new file tries the volume again. Compaction therefore
-//! returns the data to the volume after space has been freed there.
+//! nothing is copied when the volume fills. Each new file tries the volume again. Compaction
+//! therefore returns the data to the volume after space has been freed there.
 
 use std::borrow::Cow;
 use std::io::{self, ErrorKind};
@@ -31,8 +31,8 @@ impl UnnamedFile {
         UnnamedFile { head, tail }
     }
 
-    /// Returns how many of the `length` bytes at `offset` are in the head, and the offset in the tail
-    /// at which the others begin.
+    /// Returns how many of the `length` bytes at `offset` are in the head, and the offset in the
+    /// tail at which the others begin.
     fn split(&self, offset: u64, length: usize) -> (usize, u64) {
         let boundary = self.head.length();
         let in_head = boundary.saturating_sub(offset).min(length as u64) as usize;

@@ -127,7 +127,8 @@ impl Connections {
         self.mark_ready(token);
     }
 
-    /// Sends the replies that may be sent `now`. Most of a long output is left for the connection's next turn.
+    /// Sends the replies that may be sent `now`. Most of a long output is left for the connection's
+    /// next turn.
     pub fn send(&mut self, token: usize, now: Duration) {
         self.send_up_to(EARLY_SEND_THRESHOLD, token, now);
     }

@@ -63,7 +63,8 @@ pub fn read_commands(prefix: &str) -> Vec<String> {
     ["small", "large"].into_iter().flat_map(of_size).collect()
 }
 
-/// Reads back the values written by [`write_all_types`], and returns one line for each command and its reply.
+/// Reads back the values written by [`write_all_types`], and returns one line for each command and
+/// its reply.
 pub fn read_all_types(client: &mut Client, prefix: &str) -> String {
     let line =
         |read: String| format!("{read}: {}\n", without_deadlines(&run_command(client, &read)));

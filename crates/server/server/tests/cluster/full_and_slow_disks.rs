@@ -150,7 +150,8 @@ impl SyscallDelay {
         ])
     }
 
-    /// Freezes these threads at their next system call, while the rest of their process keeps running.
+    /// Freezes these threads at their next system call, while the rest of their process keeps
+    /// running.
     pub fn freeze_threads(threads: &[String]) -> SyscallDelay {
         let inject = format!("inject=all:delay_enter={}", u32::MAX);
         SyscallDelay::attach(&["-e", &inject, "-p", &threads.join(",")])

@@ -206,7 +206,8 @@ impl Supervised {
         Supervised { server, admin, manager, _directory: directory }
     }
 
-    /// Discards all earlier notifications, and returns whether a keep-alive follows within `timeout`.
+    /// Discards all earlier notifications, and returns whether a keep-alive follows within
+    /// `timeout`.
     fn sends_keep_alive_within(&self, timeout: Duration) -> bool {
         let mut bytes = [0; 64];
         self.manager.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
@@ -261,7 +262,8 @@ fn neither_an_endless_script_nor_a_pause_of_the_process_is_a_stall() {
     assert_eq!(server.client().info_field("aryavarth_stalls"), "0");
 }
 
-/// Starts a server whose standard error, or whose `logfile`, is a pipe. Returns the unread end of the pipe.
+/// Starts a server whose standard error, or whose `logfile`, is a pipe. Returns the unread end of
+/// the pipe.
 fn start_with_log_pipe(is_logfile: bool) -> (TestServer, std::fs::File) {
     let server = TestServer::new();
     let path = server.path().join("pipe");

@@ -55,11 +55,12 @@ impl Client {
         has_stored
     }
 
-    /// Sends the commands that `add` returns for 1, 2, … until the disk stays full. After a refusal,
-    /// compaction may still free some space.
+    /// Sends the commands that `add` returns for 1, 2, … until the disk stays full. After a
+    /// refusal, compaction may still free some space.
     ///
-    /// Refusals do not count until more than `least` commands have succeeded, because the collection
-    /// of an earlier step may still occupy the disk while it is removed in the background.
+    /// Refusals do not count until more than `least` commands have succeeded, because the
+    /// collection of an earlier step may still occupy the disk while it is removed in the
+    /// background.
     fn fill(&mut self, least: usize, add: impl Fn(usize) -> String) {
         let mut numbers = 1_usize..;
         let mut stores_next =
@@ -329,8 +330,9 @@ fn trim_at_once(client: &mut Client) {
 /// Checks that reading a stream without acknowledging is rejected before the pending entries, which
 /// are live data, use up the space reserved for deletes.
 fn read_without_acknowledging(client: &mut Client) {
-    // Updates may also use the free space that a leader leaves, and whatever the reserve holds beyond
-    // its shares. On a small volume, that can be enough for all pending entries of one group.
+    // Updates may also use the free space that a leader leaves, and whatever the reserve holds
+    // beyond its shares. On a small volume, that can be enough for all pending entries of one
+    // group.
     let groups = ["group", "second", "third", "fourth"];
     for group in &groups[1..] {
         let create = [format!("XGROUP CREATE key {group} 0 MKSTREAM")];
@@ -403,7 +405,8 @@ fn on_replicated_server(megabytes: u32, test: impl Fn(&mut Client)) {
     with_replicated_server(megabytes, |client, _, _| test(client));
 }
 
-/// Like [`on_replicated_server`], but also passes the nodes and the number of the leader to the test.
+/// Like [`on_replicated_server`], but also passes the nodes and the number of the leader to the
+/// test.
 fn with_replicated_server(megabytes: u32, test: impl Fn(&mut Client, &mut TestCluster, usize)) {
     let cluster = TestCluster::new_unstarted(3, None).with_args(&["--replicated"]);
     let disks: Vec<_> =

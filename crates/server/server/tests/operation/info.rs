@@ -259,7 +259,8 @@ fn follow_a_faulty_source(observer: &mut Observer) {
     discovery.write_all(b"$0\r\n\r\n").unwrap();
     let (mut link, _) = source.accept().unwrap();
     observer.await_change(&replica, "master_link_down_since_seconds");
-    // Progress is reported after each batch, so the snapshot needs many keys. A checksum of 0 is not verified.
+    // Progress is reported after each batch, so the snapshot needs many keys. A checksum of 0 is
+    // not verified.
     let keys = (10_000..30_000).map(|key| format!("\0\x05{key}\x3f{}", "x".repeat(0x3f)));
     let end = b"\xff\0\0\0\0\0\0\0\0";
     let snapshot = [b"REDIS0009\xfe\0", keys.collect::<String>().as_bytes(), end].concat();

@@ -51,7 +51,8 @@ const PAGE: usize = 1000;
 /// to buffer many.
 const PAGES_PER_POLL: usize = 16;
 
-/// Runs `import --from`. See [`SkipReport::warn_or_fail`] for how data that cannot be copied is reported.
+/// Runs `import --from`. See [`SkipReport::warn_or_fail`] for how data that cannot be copied is
+/// reported.
 ///
 /// # Errors
 /// Fails with [`Exit::Unreachable`] if the connection to the source breaks, in which case the keys

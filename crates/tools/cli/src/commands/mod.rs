@@ -157,7 +157,8 @@ impl Context {
         Ok(selected)
     }
 
-    /// Marks the files for a Redis in `directory`, which will lack this command's writes, and warns.
+    /// Marks the files for a Redis in `directory`, which will lack this command's writes, and
+    /// warns.
     fn mark_files_outdated(&self, directory: &Path) -> Result<()> {
         let marked = mark_files_outdated(directory).map_err(|error| {
             Failure::from_file_error("mark the files for a Redis in", directory, &error)

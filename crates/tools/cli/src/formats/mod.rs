@@ -86,7 +86,8 @@ impl ValueEnum for ExportFormat {
 }
 
 impl ExportFormat {
-    /// Infers the export format from a file name. Fails in the same cases as [`Format::from_file_name`].
+    /// Infers the export format from a file name. Fails in the same cases as
+    /// [`Format::from_file_name`].
     pub fn from_file_name(place: &FileArg) -> std::result::Result<ExportFormat, Failure> {
         match place {
             FileArg::File(path)

@@ -249,7 +249,8 @@ impl ServerConnection {
         }
     }
 
-    /// Sends a command like [`query`](ServerConnection::query), but returns an error reply as a value.
+    /// Sends a command like [`query`](ServerConnection::query), but returns an error reply as a
+    /// value.
     pub fn ask_awaiting_leader(
         &mut self,
         command: &Command,

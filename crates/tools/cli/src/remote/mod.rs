@@ -1,8 +1,9 @@
 //! The CLI's interface to servers. It wraps the client library with the CLI's connection options,
 //! error messages and exit codes.
 //!
-//! An `Endpoint` describes how to reach and authenticate with a server, and a `ServerConnection` is an open
-//! connection to it. Store operations, bulk loading and key scans are built on top of links.
+//! An `Endpoint` describes how to reach and authenticate with a server, and a `ServerConnection` is
+//! an open connection to it. Store operations, bulk loading and key scans are built on top of
+//! links.
 //!
 //! ```text
 //! --addr, --user, … ─▶ Endpoint ─▶ ServerConnection ─▶ aryavarth_client::Connection

@@ -76,7 +76,8 @@ impl Batch {
 }
 
 /// Writes the elements of a large collection to a directory, and adds its owner to `batch`. Returns
-/// the root and its tag, which `batch` must store at `key`, or `None` if the value remains one record.
+/// the root and its tag, which `batch` must store at `key`, or `None` if the value remains one
+/// record.
 fn write_elements(
     directory: &Directory,
     (key, value, tag): (&[u8], &[u8], ValueTag),

@@ -204,7 +204,8 @@ fn an_import_names_an_invalid_key_and_can_leave_it_out() {
     }
 }
 
-/// A backup builds large values with ordinary commands, which would refuse these arguments from a client.
+/// A backup builds large values with ordinary commands, which would refuse these arguments from a
+/// client.
 #[test]
 fn large_values_with_extreme_contents_are_restored() {
     let place = TestDir::new();

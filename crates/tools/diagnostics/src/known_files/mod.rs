@@ -6,8 +6,8 @@
 //!
 //! The list is kept in the store's folder, so it is moved and deleted along with the store. It
 //! identifies files by name and content, both of which survive copying the volume. It also records
-//! each file's inode and timestamps, but these are trusted only while the store's `StoreLocation` is
-//! unchanged.
+//! each file's inode and timestamps, but these are trusted only while the store's `StoreLocation`
+//! is unchanged.
 #![allow(clippy::disallowed_methods, reason = "the engine does not know these files")]
 
 mod outdated;
@@ -393,8 +393,8 @@ impl KnownFiles {
     }
 }
 
-/// Creates a private file. Under root, it is given to the owner of its directory like the files of the
-/// store, because the service could otherwise not read it after an administrator's command.
+/// Creates a private file. Under root, it is given to the owner of its directory like the files of
+/// the store, because the service could otherwise not read it after an administrator's command.
 fn create(path: &Path) -> io::Result<File> {
     // The file may not exist. If removal fails for another reason, creating the file reports an
     // error.
@@ -433,8 +433,8 @@ pub fn remove_handover_marker(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
-/// Returns a hash of the whole content of these files. Unlike a [`fingerprint`], it is strong enough
-/// to decide that a second copy of the data may be removed.
+/// Returns a hash of the whole content of these files. Unlike a [`fingerprint`], it is strong
+/// enough to decide that a second copy of the data may be removed.
 pub fn digest(files: &[impl AsRef<Path>]) -> io::Result<String> {
     digest_cancellable(files, || Ok(()))
 }

@@ -1,5 +1,6 @@
-//! Marks the files for a Redis as outdated, so that neither a Redis nor a backup script mistakes them
-//! for the data. An RDB file is renamed, and a manifest of append-only files gets an invalid first line.
+//! Marks the files for a Redis as outdated, so that neither a Redis nor a backup script mistakes
+//! them for the data. An RDB file is renamed, and a manifest of append-only files gets an invalid
+//! first line.
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Write};
@@ -46,7 +47,8 @@ fn overwrite(path: &Path, text: &str) -> io::Result<()> {
 /// Marks the files that the last server left in `directory`, before the store is written without a
 /// server. Returns the present paths of the marked files. The caller must have locked the store.
 ///
-/// Files that an operator has put there since are left alone, because the next start decides on them.
+/// Files that an operator has put there since are left alone, because the next start decides on
+/// them.
 pub fn mark_files_outdated(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut known = KnownFiles::read(directory)?;
     let handover = fs::read_to_string(directory.join(HANDOVER_MARKER)).unwrap_or_default();
@@ -80,9 +82,9 @@ pub fn mark_files_outdated(directory: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(marked)
 }
 
-/// Gives an RDB file the outdated name, from which a start learns why the file is missing, and returns
-/// that path. The next save removes it, so a file that `must_be_kept` also gets a numbered name. An
-/// earlier outdated file is moved to a numbered name.
+/// Gives an RDB file the outdated name, from which a start learns why the file is missing, and
+/// returns that path. The next save removes it, so a file that `must_be_kept` also gets a numbered
+/// name. An earlier outdated file is moved to a numbered name.
 fn set_aside(file: &Path, must_be_kept: bool) -> io::Result<PathBuf> {
     let target = outdated_path_of(file);
     let unused_path = || {

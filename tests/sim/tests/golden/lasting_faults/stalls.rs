@@ -13,7 +13,8 @@ impl Scene {
         self.cluster.inspect(at, SimServer::summary).flatten().unwrap().problems
     }
 
-    /// Asserts that `victim` is not ready, and that the status names the cause and nothing misleading.
+    /// Asserts that `victim` is not ready, and that the status names the cause and nothing
+    /// misleading.
     #[track_caller]
     fn assert_stall_is_reported(&self, victim: MachineId, activity: Activity) {
         let problem = self.readiness_problem(victim).unwrap();

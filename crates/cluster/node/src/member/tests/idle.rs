@@ -111,7 +111,8 @@ fn mark_of(places: &[TestNode], key: &str) -> UnixMillis {
     leader_of(places, key).member().clocks.mark(shard_of(places, key)).unwrap().unwrap_or_default()
 }
 
-/// Counters of the periodic work whose cost is proportional to the number of shards, summed over all nodes.
+/// Counters of the periodic work whose cost is proportional to the number of shards, summed over
+/// all nodes.
 #[derive(Debug, PartialEq, Eq)]
 struct Work {
     /// Number of changes that make the meta group's leader reassess and re-place all shards.

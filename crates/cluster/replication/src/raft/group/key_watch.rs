@@ -68,7 +68,8 @@ impl KeyWatch {
         self.since
     }
 
-    /// Returns the watched keys that no entry after [`start_index`](KeyWatch::start_index) has written so far.
+    /// Returns the watched keys that no entry after [`start_index`](KeyWatch::start_index) has
+    /// written so far.
     ///
     /// # Errors
     /// Fails if another node may have been the leader since the watch started.

@@ -111,8 +111,9 @@ impl Group {
         self.fullness_of_voters(self.0.store.fullness()) < DiskFullness::Tight
     }
 
-    /// Returns [`DiskFullness::Ample`] if the group's stores can [grow](Group::has_space_for_growth), and otherwise
-    /// the state of the fullest disk. Only meaningful on the leader.
+    /// Returns [`DiskFullness::Ample`] if the group's stores can
+    /// [grow](Group::has_space_for_growth), and otherwise the state of the fullest disk. Only
+    /// meaningful on the leader.
     ///
     /// A compaction backlog on the leader is reported even if the followers have space, because the
     /// leader's replica would otherwise stop.
@@ -130,9 +131,9 @@ impl Group {
         state.disk_space.fullness(state.raft.members().voter_sets(), own, since)
     }
 
-    /// On the leader: reserves disk space for `batch`, or returns `None` if the batch must be refused.
-    /// `fullness` is the [state of the disks](Group::fullness) under which its commands were accepted.
-    /// Keep the reservation until the proposal has an outcome.
+    /// On the leader: reserves disk space for `batch`, or returns `None` if the batch must be
+    /// refused. `fullness` is the [state of the disks](Group::fullness) under which its commands
+    /// were accepted. Keep the reservation until the proposal has an outcome.
     ///
     /// If the batch fits on this node only after compaction, this blocks for up to two seconds, so
     /// the caller must not hold a reader of the store.
@@ -173,8 +174,8 @@ impl Group {
         bytes <= state.disk_space.room(state.raft.members().voter_sets(), own, since, claim)
     }
 
-    /// Returns whether a majority has enough disk space that the stores [can grow](Group::has_space_for_growth)
-    /// for some time. Only meaningful on the leader.
+    /// Returns whether a majority has enough disk space that the stores
+    /// [can grow](Group::has_space_for_growth) for some time. Only meaningful on the leader.
     pub fn has_ample_space(&self) -> bool {
         let own = (self.0.node, self.0.store.fullness());
         let state = self.0.state();

@@ -57,7 +57,7 @@ pub(super) fn read(requests: &mut [&mut Request]) {
     }
 }
 
-/// A kernel AIO context. No reads are in flight between calls to [`read`](Context::open_for_read).
+/// A kernel AIO context. No reads are in flight between calls to [`read`](Context::read).
 struct Context(c_ulong);
 
 impl Context {

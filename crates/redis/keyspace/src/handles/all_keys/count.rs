@@ -15,7 +15,8 @@ use crate::handles::context::CommandMode;
 use crate::handles::uncommitted::UncommittedView;
 use crate::scope::KeyScope;
 
-/// Replies with the number of keys. Expired keys count until the store has removed them, about 100 ms later.
+/// Replies with the number of keys. Expired keys count until the store has removed them, about 100
+/// ms later.
 pub fn reply_with_key_count(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> CommandResult {
     let scope = cx.key_scope()?;
     if scope != KeyScope::All {
@@ -120,8 +121,8 @@ pub fn has_unverified_writes(data: &Data) -> bool {
     data.databases.all().any(|database| data.databases.keyspace(database).len_needs_disk())
 }
 
-/// Returns the number of clients' keys in a database. In a cluster, the keys of all replicas on this
-/// node count.
+/// Returns the number of clients' keys in a database. In a cluster, the keys of all replicas on
+/// this node count.
 pub fn key_count(data: &Data, database: Database, accuracy: CountAccuracy) -> u64 {
     let keyspace = data.databases.keyspace(database);
     let records = match accuracy {

@@ -206,8 +206,8 @@ impl ChangeDescription<'_> {
     }
 
     /// Describes the removal of hash fields. Call this after
-    /// [`set_fields`](ChangeDescription::set_fields), because a hash that is briefly empty would lose its
-    /// deadline.
+    /// [`set_fields`](ChangeDescription::set_fields), because a hash that is briefly empty would
+    /// lose its deadline.
     pub fn remove_fields(&mut self, names: impl IntoIterator<Item: AsRef<[u8]>>) {
         self.add_with_arguments(self.begin_command("HDEL"), names);
     }

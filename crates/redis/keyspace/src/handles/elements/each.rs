@@ -99,7 +99,8 @@ impl Elements<'_, '_, '_> {
         if has_more { Err(MALFORMED) } else { Ok(stretch) }
     }
 
-    /// Returns copies of the elements that [`for_each_in_range`](Elements::for_each_in_range) would visit.
+    /// Returns copies of the elements that [`for_each_in_range`](Elements::for_each_in_range) would
+    /// visit.
     pub fn copy_range(
         &mut self,
         part: CollectionPart,
@@ -133,8 +134,8 @@ impl Elements<'_, '_, '_> {
         Ok(self.walk(part, &from, to.as_deref(), end).with_size_hint(places.len()))
     }
 
-    /// Like [`first_or_last`](Elements::first_or_last), but faster for a list or sorted set, because it
-    /// does not have to step over recently popped elements.
+    /// Like [`first_or_last`](Elements::first_or_last), but faster for a list or sorted set,
+    /// because it does not have to step over recently popped elements.
     pub fn element_at_end(
         &mut self,
         part: CollectionPart,

@@ -173,8 +173,8 @@ impl Elements<'_, '_, '_> {
     pub(super) fn load_by_ranks(&mut self, places: &[u64]) -> Result<Vec<Element>, CommandError> {
         let mut found = Vec::with_capacity(places.len());
         let mut places = places.to_vec();
-        // Each call to `keys_at_ranks` visits all uncommitted changes, so pass it at least that many
-        // ranks to amortize the cost.
+        // Each call to `keys_at_ranks` visits all uncommitted changes, so pass it at least that
+        // many ranks to amortize the cost.
         let id = self.id;
         let changes = self
             .queue()

@@ -80,7 +80,8 @@ impl ElementCursor {
         Ok(self.stretch.get(self.next - 1).map(|element| element.with_key(&mut self.key)))
     }
 
-    /// Like [`next`](ElementCursor::next), but faster because it does not assemble the element's full key.
+    /// Like [`next`](ElementCursor::next), but faster because it does not assemble the element's
+    /// full key.
     #[inline]
     pub fn next_buffered(
         &mut self,

@@ -133,8 +133,8 @@ impl<'e, 'c, 's> LargeList<'e, 'c, 's> {
         self.remove_from_end(ListEnd::Right, &back)
     }
 
-    /// Returns the items in an index range, which must be within bounds. [`ListEnd::Right`] reverses
-    /// their order.
+    /// Returns the items in an index range, which must be within bounds. [`ListEnd::Right`]
+    /// reverses their order.
     pub fn items(
         &mut self,
         places: Range<usize>,

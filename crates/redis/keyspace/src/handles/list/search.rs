@@ -30,7 +30,8 @@ impl ListSearch {
         found.map(|distance| self.index(distance, items.len())).collect()
     }
 
-    /// Like [`find`](ListSearch::find), but for a large list. Stops reading once it has enough matches.
+    /// Like [`find`](ListSearch::find), but for a large list. Stops reading once it has enough
+    /// matches.
     pub(super) fn find_large(
         &self,
         list: &mut Elements<'_, '_, '_>,

@@ -8,7 +8,8 @@ use super::read::charge_pending;
 use super::{ConsumerGroupHandle, NeededStreamPart, OpenStream, PendingRange, is_idle};
 use crate::error::{CommandError, CommandResult};
 
-/// Number of pending entries that [`ConsumerGroupHandle::claim_from`] checks for each entry that it may return.
+/// Number of pending entries that [`ConsumerGroupHandle::claim_from`] checks for each entry that it
+/// may return.
 const ATTEMPTS: usize = 10;
 
 /// Options for claiming pending entries. Times are in milliseconds.
@@ -73,9 +74,9 @@ impl ConsumerGroupHandle<'_, '_, '_> {
         claimant.save(self)
     }
 
-    /// Like [`claim`](ConsumerGroupHandle::claim), but claims up to `count` pending entries starting at `from`.
-    /// Returns the ID to resume from, or `0-0` at the end, and the pending IDs whose entries had
-    /// been deleted.
+    /// Like [`claim`](ConsumerGroupHandle::claim), but claims up to `count` pending entries
+    /// starting at `from`. Returns the ID to resume from, or `0-0` at the end, and the pending IDs
+    /// whose entries had been deleted.
     pub fn claim_from(
         &mut self,
         consumer: &[u8],

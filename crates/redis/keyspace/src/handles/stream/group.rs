@@ -18,7 +18,7 @@ const EXISTS: CommandError = CommandError::text("BUSYGROUP Consumer Group name a
 /// [`StreamHandle::group`](super::StreamHandle::group).
 ///
 /// Each method returns the errors and publishes the events of the equivalent Redis command. A
-/// failed write has no effect; use [`write_together`](Context::write_atomically) to make several
+/// failed write has no effect; use [`write_atomically`](Context::write_atomically) to make several
 /// writes atomic. Redis validates some arguments only after it has found the group, so methods take
 /// closures that parse them lazily.
 pub struct ConsumerGroupHandle<'h, 'c, 's> {
@@ -47,7 +47,8 @@ impl ConsumerGroupHandle<'_, '_, '_> {
     }
 
     /// Sets the ID after which the group reads. The arguments are the same as for
-    /// [`create`](ConsumerGroupHandle::create), so `None` resets the entries-read counter to unknown.
+    /// [`create`](ConsumerGroupHandle::create), so `None` resets the entries-read counter to
+    /// unknown.
     pub fn set_last_id(
         &mut self,
         last_id: impl FnOnce(StreamId) -> Result<StreamId, CommandError>,

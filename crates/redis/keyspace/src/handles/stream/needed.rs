@@ -39,8 +39,8 @@ impl EntryRange {
 /// is loaded with its consumer, but without the stream entry that it refers to.
 #[derive(Clone, Copy, Debug)]
 pub enum NeededStreamPart<'n> {
-    /// The first entry, which a [`StreamBounds`](aryavarth_types::stream::StreamBounds) also needs to compute
-    /// a group's lag.
+    /// The first entry, which a [`StreamBounds`](aryavarth_types::stream::StreamBounds) also needs
+    /// to compute a group's lag.
     FirstEntry,
     LastEntry,
     /// Entries that the command may delete.

@@ -26,8 +26,8 @@ const OTHER_ENTRY: CommandError =
     CommandError::text("ERR IID already exists for this producer with a different stream ID");
 
 impl StreamHandle<'_, '_, '_> {
-    /// Like [`add`](StreamHandle::add), but if `message` is a duplicate, returns the earlier entry's ID
-    /// instead of adding a new entry.
+    /// Like [`add`](StreamHandle::add), but if `message` is a duplicate, returns the earlier
+    /// entry's ID instead of adding a new entry.
     pub fn add_idempotent(
         &mut self,
         entry: &NewEntry<'_>,
@@ -149,8 +149,8 @@ fn look_up_message(
         .filter(|id| *id >= producers.retention.oldest_retained_id(now)))
 }
 
-/// Records a message after it was looked up with [`look_up_message`], and removes expired and excess
-/// messages.
+/// Records a message after it was looked up with [`look_up_message`], and removes expired and
+/// excess messages.
 fn track_message(
     stream: &mut OpenStream,
     cx: &mut Context<'_, '_>,

@@ -17,8 +17,8 @@ pub enum EntryDeletionOutcome {
 }
 
 impl StreamHandle<'_, '_, '_> {
-    /// Like [`remove`](StreamHandle::remove), but handles references from consumer groups according to
-    /// `policy`. Returns `None` if the stream does not exist.
+    /// Like [`remove`](StreamHandle::remove), but handles references from consumer groups according
+    /// to `policy`. Returns `None` if the stream does not exist.
     pub fn remove_with_policy(
         &mut self,
         policy: DeletionPolicy,

@@ -1,4 +1,5 @@
-//! Writes the nodes of one B-tree. Full nodes are split and empty ones removed, but none are merged.
+//! Writes the nodes of one B-tree. Full nodes are split and empty ones removed, but none are
+//! merged.
 
 use super::node::{self, Container, ContainerKind, Node, NodeEntry, NodeNumber};
 use super::{JsonNodeSink, JsonNodeSource, MalformedNode, Tree};

@@ -43,7 +43,8 @@ impl<R: BufRead> RdbInput<R> {
         self.checksum
     }
 
-    /// Starts capturing up to `longest` bytes of input, to be retrieved with [`finish_capture`](RdbInput::finish_capture).
+    /// Starts capturing up to `longest` bytes of input, to be retrieved with
+    /// [`finish_capture`](RdbInput::finish_capture).
     pub(super) fn start_capture(&mut self, longest: usize) {
         self.kept.clear();
         self.kept.shrink_to(SPARE_CAPACITY);
@@ -55,8 +56,8 @@ impl<R: BufRead> RdbInput<R> {
         self.kept.splice(..0, bytes.iter().copied());
     }
 
-    /// Stops capturing and returns the bytes read since [`start_capture`](RdbInput::start_capture), or `None` if they
-    /// exceeded the limit.
+    /// Stops capturing and returns the bytes read since [`start_capture`](RdbInput::start_capture),
+    /// or `None` if they exceeded the limit.
     pub(super) fn finish_capture(&mut self) -> Option<&[u8]> {
         self.room.take().map(|_| self.kept.as_slice())
     }

@@ -109,9 +109,9 @@ pub enum RdbItem {
     /// contain an older definition of it.
     Index(IndexEntry),
     Entry(Box<RdbEntry>),
-    /// A continuation of the previous entry, when reading [in pieces](RdbReader::with_piecewise_reading). Only a
-    /// key's last piece carries its deadline. A stream's last piece contains its counters and no
-    /// entries.
+    /// A continuation of the previous entry, when reading
+    /// [in pieces](RdbReader::with_piecewise_reading). Only a key's last piece carries its
+    /// deadline. A stream's last piece contains its counters and no entries.
     More(Box<RdbEntry>),
     Unsupported(UnsupportedRdbData),
 }
@@ -145,8 +145,8 @@ pub enum RdbValue {
 }
 
 impl RdbValue {
-    /// Describes a value with intact fields that the module type `id` does not accept. Another release
-    /// of the module has probably written it.
+    /// Describes a value with intact fields that the module type `id` does not accept. Another
+    /// release of the module has probably written it.
     fn in_other_encoding(id: u64) -> RdbValue {
         RdbValue::Unsupported(format!(
             "{} in another encoding",
@@ -261,15 +261,16 @@ impl<R: BufRead> RdbReader<R> {
     }
 
     /// Reports values that need more than `memory` bytes when decoded as
-    /// [`TooLong`](RdbValue::TooLong). Compressed elements can expand to 2,000 times their size in the
-    /// file.
+    /// [`TooLong`](RdbValue::TooLong). Compressed elements can expand to 2,000 times their size in
+    /// the file.
     pub fn with_memory_limit(self, memory: u64) -> RdbReader<R> {
         let longest = self.longest.min(usize::try_from(memory).unwrap_or(usize::MAX));
         RdbReader { memory, longest, ..self }
     }
 
-    /// Makes the reader return oversized collections and strings in pieces, using [`RdbItem::More`].
-    /// `create_spool` must provide an empty temporary file for each oversized stream.
+    /// Makes the reader return oversized collections and strings in pieces, using
+    /// [`RdbItem::More`]. `create_spool` must provide an empty temporary file for each oversized
+    /// stream.
     pub fn with_piecewise_reading<S: SpoolFile + 'static>(
         self,
         create_spool: impl Fn() -> io::Result<S> + Send + 'static,
@@ -291,8 +292,8 @@ impl<R: BufRead> RdbReader<R> {
     }
 
     /// Returns the names and other strings in the unsupported
-    /// [search indexes](UnsupportedRdbData::SearchIndexes) just read, or `None` if they are too long.
-    /// Their order and meaning depend on the Redis release.
+    /// [search indexes](UnsupportedRdbData::SearchIndexes) just read, or `None` if they are too
+    /// long. Their order and meaning depend on the Redis release.
     pub fn unsupported_index_strings(&self) -> Option<BTreeSet<Vec<u8>>> {
         let mut room = MAX_SEARCH_DATA;
         let mut take = |bytes| room.checked_sub(bytes).map(|left| room = left).is_some();

@@ -1,13 +1,14 @@
-//! Reads a value of a module type that has a [`ChunkLoader`], such as a Bloom filter, in pieces of bounded size.
+//! Reads a value of a module type that has a [`ChunkLoader`], such as a Bloom filter, in pieces of
+//! bounded size.
 //!
 //! ```text
 //!  file     numbers │ string │ numbers │ string │ numbers
 //!  pieces   Entry: creates the key │ More: fills the body │ … │ More: the deadline of the key
 //! ```
 //!
-//! The command that creates the key needs all numbers, but the file interleaves them with the strings
-//! of the body. So once a value is too long to be read whole, its remaining strings go to a temporary
-//! file. The type then parses the other fields, and the body is read back piece by piece.
+//! The command that creates the key needs all numbers, but the file interleaves them with the
+//! strings of the body. So once a value is too long to be read whole, its remaining strings go to a
+//! temporary file. The type then parses the other fields, and the body is read back piece by piece.
 
 use std::borrow::Cow;
 use std::collections::VecDeque;

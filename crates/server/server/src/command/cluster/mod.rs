@@ -540,7 +540,8 @@ fn repair(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>)
     Ok(())
 }
 
-/// `CLUSTER STATUS [GROUPS]`. With `GROUPS`, a replicated server lists its Raft groups as a sharded cluster does.
+/// `CLUSTER STATUS [GROUPS]`. With `GROUPS`, a replicated server lists its Raft groups as a sharded
+/// cluster does.
 fn status(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     cluster(cx)?;
     let lists_groups = match args.len() {

@@ -244,8 +244,8 @@ fn part(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
             let definition = &search.definition;
             answer_for_shards(&server.data, shards, |part, queues| {
                 if matches!(operation, IndexOperation::Search | IndexOperation::Aggregate) {
-                    // Local defaults do not apply, because the requesting node passes its own settings
-                    // in the arguments.
+                    // Local defaults do not apply, because the requesting node passes its own
+                    // settings in the arguments.
                     let (request, running) = search.parse(words, server, Defaults::UNLIMITED)?;
                     let found =
                         running.with_shards(queues).read(indexer, definition, |it, host| {

@@ -77,7 +77,8 @@ impl<'s> ShardLeaders<'s> {
         }
     }
 
-    /// Sends a read to each leader once, as [`send_to_each`](ShardLeaders::send_to_each) does. Returns their replies.
+    /// Sends a read to each leader once, as [`send_to_each`](ShardLeaders::send_to_each) does.
+    /// Returns their replies.
     pub fn query_each_leader_once(
         &self,
         command: &Command,

@@ -18,7 +18,8 @@
 //! - The position advances past a unit while the queue is locked, after the unit's effects have
 //!   been added to the open batch.
 //! - The position never advances past a failed unit, and later writes from the stream are rejected.
-//! - A batch that changes keys outside these steps downgrades the position to [`OffsetAccuracy::Begun`].
+//! - A batch that changes keys outside these steps downgrades the position to
+//!   [`OffsetAccuracy::Begun`].
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};

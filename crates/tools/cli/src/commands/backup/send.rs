@@ -29,7 +29,8 @@ pub enum ExistingDataPolicy {
 }
 
 impl ExistingDataPolicy {
-    /// Fails with [`Exit::NotEmpty`] if the server has keys, functions or indexes that must not be replaced.
+    /// Fails with [`Exit::NotEmpty`] if the server has keys, functions or indexes that must not be
+    /// replaced.
     pub fn check(self, endpoint: &Endpoint) -> Result<()> {
         let mut link = endpoint.connect()?;
         if self == ExistingDataPolicy::Replace {

@@ -1,5 +1,5 @@
-//! Backs up a running server or cluster from a [consistent snapshot](super::snapshot). Each shard is
-//! read from the node that was its leader when the snapshot was taken. A standalone server is
+//! Backs up a running server or cluster from a [consistent snapshot](super::snapshot). Each shard
+//! is read from the node that was its leader when the snapshot was taken. A standalone server is
 //! treated as a single shard.
 //!
 //! Later splits and leadership transfers do not affect the backup. If a node fails, however, its

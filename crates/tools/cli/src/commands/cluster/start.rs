@@ -336,8 +336,8 @@ fn await_healthy(
             match ServerConnection::open(&endpoint).and_then(|mut link| fetch_status(&mut link)) {
                 Ok(status) => {
                     let active = status.nodes.iter().filter(|node| node.state == "active").count();
-                    // There can be more active nodes than child processes if the user has added nodes
-                    // manually.
+                    // There can be more active nodes than child processes if the user has added
+                    // nodes manually.
                     if active >= running && status.is_stable() {
                         return true;
                     }

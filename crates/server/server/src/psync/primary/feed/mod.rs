@@ -119,7 +119,8 @@ struct History {
     is_closed: bool,
     replicas: Vec<ReplicaProgress>,
     tap: Option<FeedCapture>,
-    /// The `WAIT` commands that have arrived since the last call to [`ReplicationFeed::wait_for_activity`].
+    /// The `WAIT` commands that have arrived since the last call to
+    /// [`ReplicationFeed::wait_for_activity`].
     waits: Vec<PendingWait>,
     /// Whether something has happened that may complete a `WAIT` command.
     has_news: bool,

@@ -31,8 +31,8 @@ impl ReplicationFeed {
         self.history.lock().stored.is_some()
     }
 
-    /// Returns whether the feed can [join](ReplicationFeed::join_change_stream) the change stream without forcing any
-    /// replica to resynchronize.
+    /// Returns whether the feed can [join](ReplicationFeed::join_change_stream) the change stream
+    /// without forcing any replica to resynchronize.
     pub fn may_join_change_stream(&self) -> bool {
         self.history.lock().may_join()
     }
