@@ -225,10 +225,11 @@ pub const ROWS: &[Row] = &[
 ];
 
 impl Row {
-    /// Returns whether each run needs its own child process and empty directory, with the stores
-    /// taking turns. That is the case if the workload changes the amount of data or is sensitive to
-    /// fluctuations in disk performance. Other benchmarks repeat their timed phase on the same
-    /// store.
+    /// Returns whether each run needs its own child process and an empty directory.
+    ///
+    /// This is true for workloads that change the amount of data or are sensitive to fluctuations
+    /// in disk performance, and the stores then take turns. Other benchmarks repeat their timed
+    /// phase on the same store.
     pub fn starts_fresh(&self) -> bool {
         matches!(
             self.work,

@@ -5,10 +5,12 @@
 /// that text.
 pub const PATH: &str = "xtask/src/rules.rs";
 
-/// The crates and confined libraries that each crate may use, besides those for its tests. The
-/// command line builds quickly because it reaches neither the server, object storage nor tantivy.
-/// The Redis crates, `connections` and `indexer` build without gRPC because they reach neither
-/// `node` nor `replication`.
+/// The workspace crates and restricted libraries that each crate may depend on, excluding
+/// dev-dependencies.
+///
+/// These limits keep builds fast. The command-line tool does not depend on the server, object
+/// storage or tantivy. The Redis crates, `connections` and `indexer` do not depend on `node` or
+/// `replication`, and so build without gRPC.
 pub const DEPENDENCIES: &[(&str, &str)] = &[
     ("bench", "engine"),
     // The load generator in `bench/cluster` is also a client of etcd.

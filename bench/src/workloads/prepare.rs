@@ -22,14 +22,14 @@ impl Bench<'_> {
         self.set_in_batches(store, from..self.keys, 0, |i| i)
     }
 
-    /// Writes `version` of the keys in batches, following that version's random order from position
-    /// `from`.
+    /// Overwrites the keys in batches with their values for `version`. Each version has its own
+    /// random key order, and the first `from` keys in that order are skipped.
     pub fn overwrite(&self, store: &dyn Store, version: u32, from: u64) -> Result<()> {
         let order = self.order(version);
         self.set_in_batches(store, from..self.keys, version, |i| order.at(i))
     }
 
-    /// Returns the random order in which `version` of the keys is written.
+    /// Returns the random order in which the keys are written in overwrite round `version`.
     pub fn order(&self, version: u32) -> Shuffle {
         Shuffle::new(self.keys, u64::from(version))
     }

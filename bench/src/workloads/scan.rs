@@ -13,7 +13,8 @@ use crate::usage::evict;
 
 /// Scans of at least this many entries take long enough to be timed individually.
 const LONG: u64 = 100;
-/// A cold run reads one in this many entries, so that most pages are read for the first time.
+/// A scan benchmark with a cold cache reads only `1 / COLD_PART` of the entries, so that most pages
+/// are read for the first time.
 const COLD_PART: u64 = 200;
 
 /// The length and direction of the scans in a benchmark.

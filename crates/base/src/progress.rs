@@ -2,11 +2,11 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-/// The counter with which one thread proves its progress.
+/// A counter that a thread increments to show the watchdog that it is not stuck.
 ///
-/// A loop calls [`advance`](Progress::advance) in each round, and must wake up several times a
-/// second. An occasional operation instead holds the guard of [`begin`](Progress::begin) while it
-/// runs.
+/// A loop calls [`advance`](Progress::advance) in each iteration, and must wake up several times a
+/// second. An occasional operation instead holds the guard returned by [`begin`](Progress::begin)
+/// while it runs.
 #[derive(Debug, Default)]
 pub struct Progress {
     steps: AtomicU64,
@@ -14,20 +14,23 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Records a step. From now on, further steps are expected.
+    /// Increments the progress counter. From now on, the watchdog expects the counter to keep
+    /// increasing.
     #[inline]
     pub fn advance(&self) {
         self.steps.fetch_add(1, Ordering::Relaxed);
         self.is_due.store(true, Ordering::Relaxed);
     }
 
-    /// Records the start of an operation. No step is expected after the guard is dropped.
+    /// Records the start of an operation. The watchdog expects progress only until the returned
+    /// guard is dropped.
     pub fn begin(&self) -> OperationGuard<'_> {
         self.advance();
         OperationGuard(self)
     }
 
-    /// Returns the number of steps, or `None` if no step is expected.
+    /// Returns the progress counter, or `None` if the thread is idle and is not expected to make
+    /// progress.
     pub fn sample(&self) -> Option<u64> {
         self.is_due.load(Ordering::Relaxed).then(|| self.steps.load(Ordering::Relaxed))
     }

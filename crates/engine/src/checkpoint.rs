@@ -83,7 +83,8 @@ const KEYSPACE_LENGTH: usize = 20;
 const TRAILER_LENGTH: usize = 16;
 /// Reserved keyspace number that marks the block holding the count of removed key ranges.
 const REMOVALS: u32 = 1 << 16;
-/// Reserved keyspace number that marks the block of displaced index entries.
+/// Reserved keyspace number that marks the checkpoint block of displaced index entries, which are
+/// entries that a write replaced without reading their records.
 const DISPLACED: u32 = REMOVALS + 1;
 const HAS_DEADLINES: u64 = 2;
 const IS_REFERENCED: u64 = 4;

@@ -44,10 +44,12 @@ use crate::options::Timekeeper;
 
 /// How far the time recorded in the manifest is kept ahead of the current time.
 pub const LEAD: Duration = Duration::from_secs(2);
-/// Deviations below this many milliseconds are treated as zero, because even correct clocks differ
-/// slightly between nodes, and a client must read back exactly the deadline that it set.
+/// Offsets between the expiry clock and the wall clock are ignored below this many milliseconds.
+/// Even correct clocks differ slightly between nodes, and a client must read back exactly the
+/// deadline that it set.
 const MIN_DEVIATION_MILLIS: u64 = 1_000;
-/// The manifest is updated immediately if the clock deviation changes by this many milliseconds.
+/// The manifest is updated immediately if the offset between the expiry clock and the wall clock
+/// changes by this many milliseconds.
 const WORTH_RECORDING: u64 = 100;
 
 /// The clock as recorded in the manifest.
@@ -69,10 +71,11 @@ pub struct ExpiryClock {
     /// Whether the clock has been set. This is false only in a cluster whose nodes have not yet
     /// agreed on the time.
     is_set: AtomicBool,
-    /// The deviation in milliseconds that the cluster has agreed on, or [`UNKNOWN`] if this
-    /// machine's wall clock is used.
+    /// How many milliseconds the expiry clock is ahead of wall-clock time, as agreed by the
+    /// cluster. It is [`UNKNOWN`] if this machine's own wall clock is used instead.
     agreed_deviation: AtomicI64,
-    /// The deviation in milliseconds that is applied when converting to and from wall-clock time.
+    /// The offset in milliseconds that is used to convert between expiry-clock time and wall-clock
+    /// time.
     shown_deviation: AtomicI64,
     latest: AtomicU64,
     /// The time to record in the manifest, if it is later than the current time.
@@ -89,7 +92,8 @@ pub struct ExpiryClock {
     shown: AtomicU64,
 }
 
-/// Sentinel value meaning that the cluster has not agreed on a clock deviation.
+/// Sentinel value meaning that the cluster has not agreed on the offset between the expiry clock
+/// and wall-clock time.
 const UNKNOWN: i64 = i64::MIN;
 
 /// A reading of the expiry clock.
@@ -193,7 +197,8 @@ impl ExpiryClock {
         add_millis(time, -self.wall_time_offset())
     }
 
-    /// Updates the deviation if the wall clock has been adjusted. This is called periodically.
+    /// Recomputes the offset between the expiry clock and the wall clock, in case the wall clock
+    /// has been adjusted. This is called periodically.
     pub(crate) fn update_deviation(&self) {
         let agreed = self.agreed_deviation.load(Ordering::Relaxed);
         let now = if agreed == UNKNOWN { self.wall_clock_deviation() } else { agreed };
@@ -240,8 +245,8 @@ impl ExpiryClock {
         self.update_deviation();
     }
 
-    /// Advances the clock to at least the given timestamp, but not beyond its
-    /// [hold](ExpiryClock::set_hold).
+    /// Advances the clock to at least the given timestamp, but not beyond the limit set with
+    /// [`set_hold`](ExpiryClock::set_hold).
     pub fn raise(&self, moment: UnixMillis) {
         self.latest.fetch_max(moment.0.min(self.hold.load(Ordering::Relaxed)), Ordering::Relaxed);
     }
@@ -282,8 +287,8 @@ impl ExpiryClock {
         self.is_set() && self.wall_clock_deviation().abs_diff(recorded) >= WORTH_RECORDING
     }
 
-    /// Returns the current time and its deviation from the wall clock, or the values from the
-    /// manifest if the clock is not set.
+    /// Returns the current time and its offset from the wall clock. If the clock is not set yet,
+    /// returns the values stored in the manifest.
     pub(crate) fn current_state(&self) -> ClockRecord {
         if !self.is_set() {
             return ClockRecord {

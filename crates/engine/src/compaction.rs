@@ -190,12 +190,15 @@ impl Compactor {
         self.syncer.seal_full_segments()
     }
 
-    /// Runs compaction for `Maintenance::OnClose` if the log is more than about 2.5 times the size
-    /// of its live records. It copies about as many bytes as were written since startup, or one
-    /// segment, which keeps shutdown fast while bounding the log size across many restarts.
+    /// Compacts the log at shutdown, for `Maintenance::OnClose`, if the log is more than about 2.5
+    /// times the size of its live records.
+    ///
+    /// The work is limited to about the number of bytes written since startup, or one segment. This
+    /// keeps shutdown fast while still bounding the log size across many restarts.
     pub fn run_on_close(&self) -> Result<()> {
         let written = self.log_end.lock().appended;
-        // Verify displaced records first, because most of them turn out to be stale.
+        // First check the records whose index entries were replaced without being read, because
+        // most of them turn out to be stale.
         let _ = blind::verify_all(&self.segments, &self.contents.keyspaces);
         if written == 0 || !self.has_much_stale() {
             return Ok(());
@@ -345,8 +348,8 @@ impl Compactor {
 
     /// Returns whether the disk is so full that compaction should reclaim whatever it can.
     pub fn is_low_on_disk_space(&self) -> bool {
-        // With replication, start one level earlier, because leaders already reject writes at
-        // `DiskFullness::Tight`.
+        // A replicated store starts reclaiming space at a lower level of disk fullness, because
+        // Raft leaders already reject writes at `DiskFullness::Tight`.
         let is_early = self.saves_space() && self.replicas.in_use();
         self.segments.reserve.refresh_fullness()
             >= if is_early { DiskFullness::Nearly } else { DiskFullness::Tight }

@@ -61,7 +61,8 @@ pub struct ExpirySweep {
     /// The next table to sweep in a hashed keyspace, or the rank of the next key in an ordered one.
     next: u64,
     pass: Pass,
-    /// The watcher period in which the current pass began.
+    /// The interval between `DeadlineWatcher::swept` notifications in which the current pass over
+    /// the keys began.
     began_in: SweepPeriod,
 }
 

@@ -60,7 +60,7 @@ pub enum RecordKind {
     /// A tombstone, which removes the key.
     Remove = 2,
     /// Starts an entry of a replicated log. The remaining records of the batch are the entry's
-    /// effects. The record's key is internal.
+    /// writes. This record's key holds metadata rather than a user key.
     Entry = 3,
     /// Stores the state of a replicated log: the vote, and which entries were purged or truncated.
     /// The record's key is internal.

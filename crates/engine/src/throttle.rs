@@ -90,12 +90,13 @@ impl<'a> Throttle<'a> {
     pub fn pause(&mut self) {
         self.grant_credit();
         if self.maintenance == Maintenance::Background {
-            // Refresh the persisted expiry clock, which stays valid for only a second or two, while
-            // background work can take longer.
+            // The persisted expiry clock must be refreshed every second or two. Background work can
+            // run for longer than that, so refresh the clock here.
             expiry::persist_clock(self.segments);
         }
         if self.segments.credit.is_urgent() {
-            // Reset the accounting, so that later pauses do not compensate for urgent work.
+            // Reset the throttle's counters. Otherwise it would later sleep to make up for the
+            // urgent work that ran unthrottled.
             (self.started, self.spent, self.yielding) = (self.segments.disk.monotonic(), 0, 0.0);
             return;
         }

@@ -291,9 +291,11 @@ fn elements(kind: &str, value: &Value) -> Vec<String> {
     }
 }
 
-/// Describes a stream for comparison, omitting the state that Redis does not send to its own
-/// replicas: timestamps, `entries-read`, and consumers that have read nothing. The consumer `idle`
-/// is included, because it is only ever created by `XGROUP CREATECONSUMER`.
+/// Describes a stream for comparison, omitting the state that Redis does not replicate either:
+/// timestamps, `entries-read`, and consumers that have read nothing.
+///
+/// The consumer named `idle` is an exception, because the tests only create it explicitly, with
+/// `XGROUP CREATECONSUMER`.
 fn stream_elements(stream: &Value) -> Vec<String> {
     let mut lines: Vec<String> =
         stream.field("entries").elements().iter().map(format_reply).collect();

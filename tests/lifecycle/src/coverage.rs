@@ -108,9 +108,11 @@ impl Coverage {
         text
     }
 
-    /// Generates a script from whichever of `candidates` random outlines covers the most missing
-    /// pairs. With a single candidate, the script depends only on `seed` and `demands`. Returns
-    /// `None` if the constraints contradict each other.
+    /// Generates a test script, choosing from `candidates` random plans the one that covers the
+    /// most untested pairs of events and settings.
+    ///
+    /// With a single candidate, the script depends only on `seed` and `demands`. Returns `None` if
+    /// the constraints contradict each other.
     pub fn generate_script(
         &self,
         seed: u64,
@@ -143,8 +145,8 @@ impl Coverage {
         demands: &ScriptConstraints,
         candidates: usize,
     ) -> Option<(Configuration, Vec<&'static Event>)> {
-        // When steering, start from a missing pair so that it is sure to be covered. Otherwise the
-        // last few pairs would take many runs.
+        // When optimizing for coverage, build the script around one untested pair. Purely random
+        // scripts would take many runs to hit the last few pairs.
         let goal = (candidates > 1).then(|| random.choice(&self.missing)).flatten();
         let goal: Vec<&str> = goal.into_iter().flat_map(|it| [&it.0[..], &it.1]).collect();
         let first: Vec<&'static Event> = goal.iter().filter_map(|it| find(it).ok()).collect();
@@ -168,8 +170,8 @@ impl Coverage {
                 let is_missing =
                     |first: &&&str| self.missing.contains(&(first.to_string(), event.name.into()));
                 let is_new = events.iter().all(|it| it.name != event.name);
-                // Give an event some credit if it starts a missing pair, which a later event can
-                // then complete.
+                // Favor an event that is the first half of an untested pair, because a later event
+                // can then complete the pair.
                 let start = (event.name.to_owned(), String::new());
                 let opens = self.missing.range(start..).next().is_some_and(|it| it.0 == event.name);
                 let covers = |first: &&&str| {

@@ -29,8 +29,8 @@ pub struct Event {
     pub needs: &'static [&'static str],
     pub action: Action,
     pub own_keys: SiteOnlyKeys,
-    /// Whether the fixed seeds of CI draw the event without `--event`. Adding an event to their
-    /// choice would change all of their scripts, including those that have found faults.
+    /// Whether CI's fixed seeds may pick this event when `--event` is not given. Enabling this for
+    /// another event would change every seed's script, including the scripts that have found bugs.
     pub is_in_fixed_seeds: bool,
 }
 
@@ -43,7 +43,8 @@ pub enum SiteOnlyKeys {
     OnlyDocuments,
     /// The filters are removed, and the eviction policy may remove documents.
     Evictable,
-    /// Filters and documents are both lost, because a Redis replaces or loads the site's data.
+    /// The Bloom filters and search documents are both lost, because the data passes through a
+    /// Redis server.
     Lost,
 }
 

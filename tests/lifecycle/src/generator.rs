@@ -68,8 +68,8 @@ impl<'a> Generator<'a> {
         let rows: Vec<Row> = rows().filter(|row| row.condition.is_none_or(holds)).collect();
         let of_modules =
             rows.iter().filter(|row| row.condition.is_some_and(modules::is_module_condition));
-        // List a module's family once per row to weight it heavily, because a run with modules
-        // mainly tests their types.
+        // Add a module's command family once for each of its commands, so that it is picked often.
+        // A run with modules is mainly meant to test their data types.
         let mut families: Vec<_> =
             TYPES.into_iter().chain(of_modules.map(|row| row.family)).collect();
         families.extend(rows.iter().map(|row| row.family).find(|family| *family == "producer"));
@@ -123,8 +123,8 @@ impl<'a> Generator<'a> {
         lines.push(self.fill("SELECT database"));
         for _ in 0..count {
             let line = self.line();
-            // `SPOP` cannot be nested, because its own reply is needed to build the equivalent
-            // `SREM` for the model.
+            // `SPOP` cannot go inside a transaction or script. Its result is random, so its reply
+            // is needed to send an equivalent `SREM` to the reference server.
             let can_nest = !line.contains(" ; ") && !line.starts_with("SPOP");
             lines.push(match self.random.u8(..20) {
                 0 if can_nest => format!("MULTI ; {line} ; {} ; EXEC", self.line_of("any")),
@@ -176,7 +176,8 @@ impl<'a> Generator<'a> {
                 || !row.pattern.starts_with("COPY")
         });
         let patterns: Vec<&str> = rows.map(|row| row.pattern).collect();
-        // Favor the first row of a family, because it creates the family's keys.
+        // Favor the first command pattern of each data type, because that pattern creates the keys
+        // that the others use.
         let is_first = family != "any" && family != "soon" && self.random.u8(..5) == 0;
         let pattern = if is_first { patterns[0] } else { self.pick(&patterns) };
         self.fill(pattern)

@@ -86,8 +86,8 @@ struct Hash {
 }
 
 impl Indexes {
-    /// Applies the next index change and updates the site-only documents, or removes them if they
-    /// cannot survive the step.
+    /// Applies the next index change, and updates the JSON documents that the reference server does
+    /// not hold. If those documents cannot survive `step`, they are removed instead.
     pub fn prepare(&mut self, world: &TestEnvironment<'_>, step: &Step) -> Result {
         let change = CHANGES[self.changes % CHANGES.len()].0;
         define(world, &change.split(" ; ").collect::<Vec<_>>())?;

@@ -92,8 +92,8 @@ pub fn run_once(
 ) -> std::result::Result<String, FailureReport> {
     let files = TempDir::with_prefix("lifecycle-").expect("a temporary directory");
     let mut steps = 0;
-    // The test kit panics if a server has failed, at the latest when `play` drops it. That panic
-    // overrides the step's own result, which may show only a broken connection.
+    // If a server has crashed, the test kit panics, at the latest when the server is dropped.
+    // Report that panic instead of the step's own error, which may only show a broken connection.
     let failure =
         match catch_unwind(AssertUnwindSafe(|| script.play(programs, files.path(), &mut steps))) {
             Ok(Ok(summary)) => return Ok(summary),

@@ -54,13 +54,14 @@ pub const SETTINGS: &[Setting] = &[
         ],
     },
     Setting { name: "changes-keep", choices: &[("no", ""), ("yes", "changes-keep 1h")] },
-    // Each site adds its own `backup-to`.
+    // The `backup-to` URL is not listed here, because each deployment adds its own.
     Setting { name: "backup-to", choices: &[("no", ""), ("yes", "backup-lag 500ms")] },
     Setting {
         name: "files",
         choices: &[("none", ""), ("save", "save 1 1"), ("appendonly", "appendonly yes")],
     },
-    // Each site adds a `rename-command` for each of `RENAMED_COMMANDS`.
+    // The `rename-command` lines are not listed here. They are generated from `RENAMED_COMMANDS`
+    // when a deployment is set up.
     Setting { name: "commands", choices: &[("standard", ""), ("renamed", "")] },
     Setting {
         name: "clients",
@@ -70,8 +71,7 @@ pub const SETTINGS: &[Setting] = &[
         ],
     },
     Setting { name: "cluster-timeout", choices: &[("1s", ""), ("2s", "cluster-timeout 2s")] },
-    // A sharded site is either bootstrapped with three fixed shards or splits its shards
-    // automatically.
+    // A sharded cluster either starts with three fixed shards or splits its shards automatically.
     Setting { name: "shards", choices: &[("fixed", ""), ("growing", "")] },
     // With a tiny budget, the store is also evicted from the page cache at each startup. The
     // segments are small enough to fill up during a run, so that compaction compresses and

@@ -10,7 +10,8 @@ use crate::failure::{Failure, Result, eventually, fault, retry};
 use crate::process::{self, Server, address, free_port};
 use crate::settings::{Configuration, RENAMED, RENAMED_COMMANDS};
 
-/// The information that a client needs to talk to the site under test or to a Redis.
+/// The information that a client needs to connect to the deployment under test or to a Redis
+/// server.
 #[derive(Clone)]
 pub struct Endpoint {
     pub is_redis: bool,
@@ -52,8 +53,8 @@ pub struct SiteUnderTest {
 }
 
 impl SiteUnderTest {
-    /// Prepares a site without starting any node. The first node uses `dir`, which may already
-    /// contain a store. `users` is written to each node's ACL file.
+    /// Prepares a deployment without starting any node. The first node uses `dir`, which may
+    /// already contain a store. `users` is written to each node's ACL file.
     pub fn new(
         programs: &Path,
         configuration: &Configuration,
@@ -119,7 +120,7 @@ impl SiteUnderTest {
         self.nodes[0].dir.display().to_string()
     }
 
-    /// Starts the site for the first time, bootstrapping a cluster if it has several nodes.
+    /// Starts the deployment for the first time, bootstrapping a cluster if it has several nodes.
     pub fn bootstrap(&mut self) -> Result {
         self.nodes.iter_mut().try_for_each(Server::spawn)?;
         if self.nodes.len() > 1 {
@@ -199,8 +200,8 @@ impl SiteUnderTest {
         })
     }
 
-    /// Applies a command that changes users or settings to the whole site. A replicated server
-    /// receives it on one node only and must propagate it.
+    /// Applies a command that changes users or settings to the whole deployment. On a replicated
+    /// server, it is sent to one node only, which must propagate it.
     pub fn configure(&self, line: &str) -> Result {
         match self.configuration.satisfies("topology=replicated") {
             true => call(self.port(), line).map(drop),
@@ -244,7 +245,7 @@ impl SiteUnderTest {
         Ok(client)
     }
 
-    /// Stops replicating from another server and waits until the site accepts writes.
+    /// Stops replicating from another server, and waits until the deployment accepts writes.
     pub fn promote(&self) -> Result {
         retry("REPLICAOF NO ONE", || call(self.port(), "REPLICAOF NO ONE"))?;
         self.await_writable()

@@ -140,7 +140,7 @@ impl<'a> TestEnvironment<'a> {
         Ok(replica)
     }
 
-    /// Starts a new site in `dir` with the same ACL users as the model.
+    /// Starts a new deployment in `dir`, with the same ACL users as the reference server.
     pub fn start_site_in(&self, dir: &str, configuration: &Configuration) -> Result<SiteUnderTest> {
         let users = fs::read(self.root.join("model.acl"))?;
         let mut site =
@@ -156,14 +156,14 @@ impl<'a> TestEnvironment<'a> {
         configuration
     }
 
-    /// Replaces the site under test with a new one whose first node starts in `dir`.
+    /// Replaces the deployment under test with a new one whose first node starts in `dir`.
     pub fn replace_site(&mut self, dir: &str) -> Result {
         self.site.kill();
         self.site = self.start_site_in(dir, &self.configuration)?;
         Ok(())
     }
 
-    /// Sends commands to both the site under test and the model.
+    /// Sends commands to both the deployment under test and the reference Redis server.
     pub fn write(&self, lines: &[String]) -> Result {
         self.write_to(&self.site.endpoint(), lines)
     }
@@ -202,9 +202,11 @@ impl<'a> TestEnvironment<'a> {
         wanted.require_same(name, found, &self.tolerance)
     }
 
-    /// Compares the site with the model after an event. Deadlines may differ at first, because the
-    /// servers ran each command at different times. The site's deadlines are then copied to the
-    /// model, so that later events must preserve them to the millisecond.
+    /// Compares the deployment under test with the reference server after an event.
+    ///
+    /// New expiration times may differ slightly, because the two ran each command at different
+    /// times. They are then copied to the reference server, so that later events must preserve them
+    /// to the millisecond.
     pub fn check(&mut self) -> Result {
         aryavarth_testkit::check_processes();
         let wanted = self.expected_contents()?;
@@ -277,7 +279,7 @@ pub fn await_link(port: u16) -> Result {
     eventually("the link of a replica", || Ok(info(port, "master_link_status")? == "up"))
 }
 
-/// Sends commands in one pipeline to the site under test, or one at a time to a Redis.
+/// Sends commands as one pipeline if `target` is Aryavarth, or one at a time if it is Redis.
 fn send(target: &Endpoint, commands: &[CommandArgs]) -> Result<Vec<Value>> {
     if target.is_redis {
         return target.connect()?.send_sequentially(commands);

@@ -96,9 +96,11 @@ fn bound(bug: PlantedBug) -> u64 {
     }
 }
 
-/// Returns a seed that detects `bug`, along with the violation. The seed that detected it
-/// previously, `last`, is tried first. Any change to the messages between nodes alters what each
-/// seed does, so the other seeds are tried next and the new one is printed.
+/// Returns a seed for which the simulation detects `bug`, along with the reported violation.
+///
+/// `last`, the seed that detected it previously, is tried first. It may stop working, because any
+/// change to the messages between nodes alters what a seed does. Other seeds are then tried, and
+/// the new one is printed.
 fn find(bug: PlantedBug, last: u64) -> (u64, String) {
     let mut seeds = [last].into_iter().chain((0..bound(bug)).filter(|seed| *seed != last));
     let found =

@@ -106,9 +106,11 @@ impl Connection {
         self.read_reply().unwrap_or_else(|error| end(&error))
     }
 
-    /// Reads raw bytes until none arrive for `pause` or the connection closes, and returns them
-    /// with [`Reply::Silence`] or [`Reply::Closed`] respectively. The first byte may take twice as
-    /// long as `pause`.
+    /// Reads raw bytes until the connection has been idle for `pause` or is closed. The wait for
+    /// the first byte is twice as long.
+    ///
+    /// Returns the bytes, together with [`Reply::Silence`] if the connection went idle or
+    /// [`Reply::Closed`] if it was closed.
     pub fn read_until_idle(&mut self, pause: Duration) -> (Vec<u8>, Reply) {
         let usual = self.input.get_ref().read_timeout().unwrap();
         let mut bytes = Vec::new();

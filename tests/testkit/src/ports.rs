@@ -12,8 +12,9 @@ use std::sync::Mutex;
 
 use socket2::{Domain, Socket, Type};
 
-/// The ports available to tests, which are below the ephemeral range. A node's default peer port is
-/// 10,000 above its client port, so it cannot be given to another test either.
+/// The ports that tests may use, all below the ephemeral range. A node's default peer port is its
+/// client port plus 10,000, which is outside this range and so cannot collide with another test's
+/// port.
 const PORTS: Range<u16> = 10_000..20_000;
 const BLOCK: usize = 50;
 /// Number of ports that a process hands out before wrapping around to its first one.
@@ -46,9 +47,10 @@ fn reserve(first: u16) -> Option<(u16, UnixDatagram)> {
     Some((first, UnixDatagram::bind_addr(&name).ok()?))
 }
 
-/// Returns whether a server could listen on `host` and `port`. The probe only binds and does not
-/// listen, because a child forked by another thread would inherit a listening socket and block the
-/// port until it calls `exec`.
+/// Returns whether a server could listen on `host` and `port`.
+///
+/// The check binds a socket but does not listen on it. A child process forked by another thread
+/// could inherit a listening socket, and would block the port until it calls `exec`.
 pub fn is_port_free(host: &str, port: u16) -> bool {
     let address = SocketAddr::new(host.parse().unwrap(), port);
     let probe = Socket::new(Domain::for_address(address), Type::STREAM, None).unwrap();

@@ -97,12 +97,11 @@ impl Process {
         self.0.lock().child.id()
     }
 
-    /// Waits until the server has written the lines that it has logged so far, but at most two
-    /// seconds.
+    /// Waits up to two seconds for the server to flush its queued log lines.
     ///
-    /// A server logs through a queue, so a reply can arrive before the line about its command.
-    /// Adding a line wakes the thread that writes the log, and that thread sleeps again only when
-    /// the queue is empty. This function returns at once on systems without `/proc`.
+    /// The server logs asynchronously, so a reply can arrive before the log line for its command.
+    /// The queue is known to be empty once the log writer thread is asleep. Returns immediately on
+    /// systems without `/proc`.
     pub(crate) fn await_queued_log_lines(&self) {
         let Ok(threads) = std::fs::read_dir(format!("/proc/{}/task", self.id())) else { return };
         for thread in threads.flatten() {

@@ -108,15 +108,16 @@ fn failure(subject: &dyn Display, panic: Option<Box<dyn Any + Send>>, state: Sta
     Panicked
 }
 
-/// Runs a call from contained work back into the server. A panic during the call terminates the
-/// process.
+/// Runs `call` with panic containment disabled, so that a panic terminates the process. Code
+/// running under `contain_panic` uses this when it calls back into the server.
 #[inline(always)]
 pub fn without_containment<R>(call: impl FnOnce() -> R) -> R {
     uncontained_read(|_| call())
 }
 
-/// Like [`without_containment`], but for a read that passes a record to a callback. The
-/// `CallerContainment` argument lets the callback run as contained work again.
+/// Runs `read` with panic containment disabled, like [`without_containment`]. If `read` passes a
+/// record to a callback, it can use its `CallerContainment` argument to enable containment again
+/// for that callback.
 #[inline(always)]
 pub fn uncontained_read<R>(read: impl FnOnce(CallerContainment) -> R) -> R {
     // If the read panics, the state stays `Fatal`, which tells `contain_panic` not to swallow the

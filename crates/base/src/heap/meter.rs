@@ -65,8 +65,8 @@ pub fn run_unmetered<R>(work: impl FnOnce() -> R) -> R {
     work()
 }
 
-/// Charges this thread for memory that it will free, but that was allocated by another thread or by
-/// exempt work.
+/// Adds `bytes` to this thread's allocation balance. Use this for memory that the thread will free
+/// but was never charged for, because it was allocated on another thread or without metering.
 #[inline]
 pub fn charge_to_current_thread(bytes: usize) {
     add(bytes as isize);

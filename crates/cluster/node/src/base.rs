@@ -25,7 +25,7 @@ pub(crate) struct BaseComponents {
     pub identity: Identity,
     pub identity_file: Arc<Mutex<IdentityFile>>,
     pub node: Arc<Node>,
-    /// The store as the Raft groups see it.
+    /// The storage interface that the Raft groups use to access this node's store.
     pub data: EngineStore,
     pub lifetime: Arc<ShutdownState>,
     pub knowledge: Arc<ClusterStateCache>,

@@ -1,5 +1,5 @@
-//! Certificates that need the attention of an operator, as a server reports them in its heartbeats
-//! and on its admin endpoint.
+//! Describes certificates that have expired or need renewal. A server reports them in its
+//! heartbeats and on its admin endpoint.
 
 use std::time::{Duration, UNIX_EPOCH};
 

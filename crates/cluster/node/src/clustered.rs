@@ -124,8 +124,8 @@ impl ClusterHandle {
             && reachable.any(|(node, _)| !is_behind(*node))
     }
 
-    /// Calls `stop` once the other nodes [can do without](Member::wait_until_safe_to_stop) this
-    /// one. Later calls have no effect.
+    /// Calls `stop` once it is [safe to stop](Member::wait_until_safe_to_stop) this node. Only the
+    /// first call to this method has an effect.
     pub fn stop_when_safe(&self, stop: impl FnOnce() + Send + 'static) {
         let Some(member) = self.member().cloned() else { return stop() };
         if member.request_stop() {

@@ -25,8 +25,8 @@ const SETTING: &str = "lost-nodes";
 /// The topology setting that lists the peer addresses of the lost nodes, separated by spaces. It is
 /// needed because the nodes themselves are soon removed from the topology.
 pub(crate) const ADDRESSES_SETTING: &str = "lost-addresses";
-/// Present if the meta group was recovered at an address that the cluster had not recorded, and
-/// therefore possibly on a copy of a directory.
+/// The topology setting that indicates that the meta group was recovered at an address unknown to
+/// the cluster. Such a recovery may have run on a copy of a node's data directory.
 pub(crate) const ELSEWHERE_SETTING: &str = "recovered-elsewhere";
 
 #[derive(Serialize, Deserialize)]
@@ -139,8 +139,8 @@ pub(crate) fn exclusion_changes(node: &Node, topology: &Topology) -> Vec<Topolog
     changes
 }
 
-/// Returns the changes that remove all traces of recoveries from the topology of a fork, which must
-/// neither contact the lost nodes of the original cluster nor continue its backups.
+/// Returns the topology changes that make a forked cluster forget earlier recoveries. A fork must
+/// neither contact the original cluster's lost nodes nor continue its backups.
 pub(crate) fn changes_of_fork() -> [TopologyChange; 4] {
     [SETTING, ADDRESSES_SETTING, ELSEWHERE_SETTING, BACKUP_HISTORY_SETTING]
         .map(|name| TopologyChange::SetSetting { name: name.to_owned(), value: None })

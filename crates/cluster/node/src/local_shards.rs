@@ -132,8 +132,8 @@ impl LocalShard {
         }
     }
 
-    /// Returns whether this node has taken over the shard in the current term, even if it does not
-    /// currently hold a lease.
+    /// Returns whether this node has finished preparing to serve the shard as leader in the current
+    /// term, even if it does not currently hold a lease.
     pub fn is_ready(&self) -> bool {
         let ready = self.ready.load(Ordering::Acquire);
         let in_term = |group: Group| group.leadership().borrow().term.0 == ready;

@@ -19,8 +19,7 @@ use crate::timeouts::MAJORITY_TIMEOUT;
 
 /// How long to look for the leader of the meta group.
 const LEADER_TIMEOUT: Timeout = Timeout::from_secs(5);
-/// Maximum number of successive meta group leaders for which an operator's request gets a fresh
-/// timeout.
+/// Maximum number of meta group leaders that an admin request is tried on with a full timeout each.
 const MAX_LEADERS: usize = 4;
 /// Delay before a request to the leader of the meta group is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(50);

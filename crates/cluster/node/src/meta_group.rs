@@ -282,8 +282,8 @@ fn update_roster(roster: &PeerRegistry, known: &KnownState, old: &Topology, new:
     roster.set_voters(meta_voters(new));
     for node in new.nodes() {
         roster.register_member(node.id, node.incarnation);
-        // When one node takes the address of another, the topology swaps their addresses until it
-        // has the new address of the second. That must not lock the second node out.
+        // When node A takes over node B's address, the topology temporarily gives B the old address
+        // of A. That placeholder must not cause B's connections to be rejected.
         let is_running_at_its_address = || {
             let timeout = known.timing.scale(FAILURE_TIMEOUT);
             let heartbeat = known.last_seen.recent_heartbeat(node.id, Instant::now(), timeout);

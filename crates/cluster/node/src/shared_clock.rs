@@ -281,7 +281,8 @@ impl SharedClock {
         };
         let correction = match majority_time(&reported, reported.len()) {
             Some(correction) => Some(correction),
-            // The other nodes disagree, so use the earliest clock, which does the least harm.
+            // The other nodes disagree about the time. Use the earliest reading, because expiring
+            // keys late is safer than expiring them early.
             None if !reported.is_empty() => reported.iter().min().copied(),
             None => majority_time(&guessed, members)
                 .or_else(|| majority_time(&self.wall_clock_offsets(), members))
@@ -358,8 +359,9 @@ impl SharedClock {
         let agreed = majority_time(&deviations, members)
             .or_else(|| majority_time(&reported, reported.len()));
         let Some(agreed) = agreed else {
-            // Update the deviation even without agreement, because the clock may just have been
-            // adjusted and the next command needs it to convert absolute timestamps.
+            // Update the offset between the shared clock and wall-clock time even if no majority
+            // agrees on it. The shared clock may just have been adjusted, and commands need the
+            // offset to convert absolute timestamps.
             self.clock().set_agreed_deviation(self.majority_deviation().unwrap_or(own));
             return;
         };

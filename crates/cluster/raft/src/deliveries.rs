@@ -82,7 +82,8 @@ impl<D: Clone> Raft<D> {
             ReplicationMode::Stream(next) if next < end => {
                 (in_flight < MAX_APPENDS_IN_FLIGHT).then(|| entries(next..end))
             }
-            // Probe with one entry: the logs may differ, or the line may be slow.
+            // Send just one entry as a probe, because the follower's log may not match ours or the
+            // link may be slow.
             ReplicationMode::Probe(next) | ReplicationMode::Stream(next) => (in_flight == 0
                 && index_after(follower.matched) < end)
                 .then(|| entries(next..end.min(next.next()))),
@@ -131,7 +132,8 @@ impl<D: Clone> Raft<D> {
         Some(ticket)
     }
 
-    /// Returns whether the in-flight snapshot identified by `ticket` is still needed.
+    /// Returns whether the follower still needs the snapshot that is being sent to it. `ticket`
+    /// identifies the snapshot request.
     pub fn awaits_snapshot(&self, ticket: RequestTicket) -> bool {
         self.follower(ticket.to).is_some_and(|it| it.snapshot == Some(ticket.number))
     }

@@ -113,7 +113,7 @@ impl ElectionTimer {
         self.promise.is_some_and(|(_, until)| now > until + 2 * self.lease())
     }
 
-    /// Returns whether the lease promised to the leader was renewed at or after `time`.
+    /// Returns whether this node has renewed the leader's lease at or after `time`.
     pub fn has_promised_since(&self, time: Time) -> bool {
         self.promise.is_some_and(|(_, until)| until >= time + self.lease())
     }

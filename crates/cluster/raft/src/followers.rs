@@ -9,8 +9,8 @@ use crate::protocol::{RequestNumber, RequestTicket, Time};
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Follower {
-    /// The first request whose response is accepted. Earlier requests belong to another term or to
-    /// a replica that has been removed.
+    /// The number of the first request sent to this follower. Responses to earlier requests are
+    /// ignored, because they belong to a previous term or to a replica that has since been removed.
     pub since: RequestNumber,
     added_at: Time,
     /// The last entry that the follower has acknowledged. The full id is kept so that its term is

@@ -52,8 +52,8 @@ pub struct FollowerContact {
     pub seen_at: Option<Time>,
 }
 
-/// Returns the latest time from which a majority, counting the leader itself, has granted the
-/// lease.
+/// Returns the start of the leader's current lease, which is the latest time at which a majority,
+/// including the leader, had renewed it.
 fn promised_by_majority(contacts: &[FollowerContact]) -> Option<Time> {
     let all = || contacts.iter().filter_map(|it| it.promised_at).chain([Time::NEVER]);
     let others = if planted!(IdleLeaseOfMinority) { contacts.len().min(2) } else { contacts.len() };
@@ -188,8 +188,8 @@ impl<D: Clone> Raft<D> {
         idle.tick(self.now).then_some(idle)
     }
 
-    /// Accepts a renewal and makes this follower idle, provided that a full heartbeat would do
-    /// nothing but extend the lease.
+    /// Accepts a lease renewal from an idle leader and makes this follower idle too. Returns `None`
+    /// if the follower needs a full heartbeat for anything besides extending the lease.
     pub fn try_idle_as_follower(&self, renewal: LeaseRenewal) -> Option<IdleMember> {
         let LeaseRenewal { leader, lease, last } = renewal;
         let is_idle = self.finished_log() == Some(last)

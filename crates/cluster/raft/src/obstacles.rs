@@ -10,7 +10,8 @@ use crate::followers::Follower;
 use crate::protocol::{LeaderObstacle, Time};
 use crate::raft::Raft;
 
-/// Tracks how long an obstacle has blocked the leader without the commit position advancing.
+/// Tracks how long a condition such as a stalled disk has prevented the leader from committing
+/// entries.
 #[derive(Clone, Copy)]
 pub(crate) struct OngoingObstacle {
     obstacle: LeaderObstacle,
@@ -18,8 +19,8 @@ pub(crate) struct OngoingObstacle {
     since: Time,
 }
 
-/// Returns the obstacle that has blocked the leader for too long, if any. Call this on every leader
-/// tick.
+/// Returns the condition, such as a stalled disk, that has kept the leader from serving for so long
+/// that it should step down. Call this on every leader tick.
 pub(crate) fn persistent_obstacle<D: Clone>(raft: &mut Raft<D>) -> Option<LeaderObstacle> {
     let before = raft.leading.as_mut()?.hindered.take();
     let obstacle = current(raft)?;
@@ -55,8 +56,8 @@ fn current<D: Clone>(raft: &Raft<D>) -> Option<LeaderObstacle> {
     {
         Some(LeaderObstacle::EntriesLost).filter(|_| !planted!(StuckLeaderStays))
     } else if !raft.is_ready() {
-        // No client is waiting on a leader that is not ready yet, and another election would only
-        // interrupt a snapshot transfer.
+        // Do not step down. The leader has not started serving, so no client is waiting for it, and
+        // a new election would only interrupt any snapshot transfer.
         None
     } else if !raft.is_majority(|it| is_alive(it) && it.matched >= raft.log().last_purged()) {
         Some(LeaderObstacle::AwaitsSnapshot)

@@ -177,8 +177,9 @@ impl<D: Clone> Raft<D> {
 
     /// Starts an election, unless this node is the leader or is following one.
     pub fn campaign(&mut self) {
-        // A candidate votes for itself, which could violate a lease granted before startup. The
-        // most recent leader is exempt, because no older lease outlived its election.
+        // Campaigning means voting for ourselves, which could violate a lease that this node
+        // granted before it restarted. If this node was itself the last leader, there is no risk,
+        // because all earlier leases had ended by the time it was elected.
         let is_bound = self.timer.is_bound_by_unknown_lease(self.now) && !self.has_resigned();
         let is_led =
             self.leading.is_some() || self.timer.lease_holder(self.now).is_some() || is_bound;

@@ -46,7 +46,8 @@ fn restarted(choice: VoteChoice) -> Raft<()> {
     raft
 }
 
-/// Syncs all writes and returns the tickets of the outgoing requests other than appends.
+/// Syncs all writes, and returns the handles needed to respond to the outgoing requests. Append
+/// requests are not included.
 fn requests(raft: &mut Raft<()>) -> Vec<RequestTicket> {
     raft.mark_synced(raft.write_count());
     let ticket = |output| if let Output::Send(it) = output { Some(it.ticket) } else { None };

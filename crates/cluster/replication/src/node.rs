@@ -243,8 +243,8 @@ impl Node {
         self.served.count()
     }
 
-    /// Returns a token for the current idle period, or `None` unless all groups are idle. As long
-    /// as the token is unchanged, no group has changed state.
+    /// Returns a token if all Raft groups are idle, and `None` otherwise. If two calls return the
+    /// same token, no group changed state between them.
     pub fn idle_period(&self) -> Option<IdlePeriod> {
         self.context.idle.idle_period(self.group_count())
     }

@@ -47,26 +47,27 @@ const STANDALONE_LIMIT: Duration = Duration::from_secs(5);
 /// A stall must be observed in at least this many samples.
 const MIN_SAMPLES: u32 = 6;
 
-/// A kind of work that must keep completing. Later variants often wait for earlier ones, so the
-/// first stalled one is reported as the cause.
+/// A kind of work that the watchdog monitors for progress. The variants are ordered so that later
+/// activities tend to depend on earlier ones, and the first stalled activity is reported as the
+/// root cause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Activity {
-    /// A sync of the log, or of the file with which an idle server tests its disk.
+    /// Syncing the log, or syncing the probe file that an idle server uses to test its disk.
     Disk,
-    /// The thread that syncs the log, apart from the syncs themselves.
+    /// The work of the log's sync thread, excluding the time spent in the sync calls.
     SyncThread,
     /// The threads that run Raft and talk to other nodes.
     Replication,
     /// The event loop of a worker.
     Worker,
-    /// The start of queued jobs by the idle threads of a pool.
+    /// Dispatching queued jobs to the idle threads of a thread pool.
     Jobs,
-    /// The eviction of keys, while writes wait for it.
+    /// Evicting keys while writes are blocked waiting for the eviction.
     Eviction,
     /// The thread that answers `CHANGES`.
     Changes,
-    /// An activity that a node with a newer release reports.
+    /// An activity that is unknown to this release and was reported by a node running a newer one.
     #[serde(other)]
     Other,
 }
@@ -158,9 +159,10 @@ pub struct Watchdog {
     sampling: Mutex<Sampling>,
     /// The longest time for which any activity has made no progress, in milliseconds.
     longest_millis: AtomicU64,
-    /// The position of the likely cause in [`Activity::ALL`].
+    /// The index in [`Activity::ALL`] of the activity that most likely caused the stall.
     cause: AtomicUsize,
-    /// What is left of the extra time for the running sync, in milliseconds.
+    /// The remaining extra time, in milliseconds, that the current sync may take before it counts
+    /// towards a stall.
     sync_allowance_millis: AtomicU64,
     stalls: AtomicU64,
 }
@@ -193,8 +195,8 @@ impl Watchdog {
         }
     }
 
-    /// Watches a counter. `sample` returns its value, or `None` while no work is due. It must not
-    /// block.
+    /// Starts monitoring a progress counter. `sample` must return the counter's value, or `None`
+    /// while no work is expected, and must not block.
     pub fn watch(&self, activity: Activity, sample: impl FnMut() -> Option<u64> + Send + 'static) {
         let sample = Box::new(sample);
         let watched =
@@ -224,8 +226,8 @@ impl Watchdog {
         self.sync_allowance_millis.store(extra.as_millis() as u64, Ordering::Relaxed);
     }
 
-    /// Samples all counters and updates the verdict. Several threads should call this a few times a
-    /// second, so that the verdict does not depend on any one of them.
+    /// Samples all progress counters and decides whether the server is stalled. Several threads
+    /// should call this a few times a second, so that detection still works if one of them hangs.
     pub fn check(&self) {
         self.check_at(BootInstant::now());
     }
@@ -247,7 +249,8 @@ impl Watchdog {
         self.publish(&sampling.watched);
     }
 
-    /// Subtracts `elapsed` from the allowance, and returns whether it was sufficient.
+    /// Charges `elapsed` against the extra time granted to the current sync, and returns whether
+    /// enough was left.
     fn use_sync_allowance(&self, elapsed: Duration) -> bool {
         let millis = elapsed.as_millis() as u64;
         let subtract = |left: u64| Some(left.saturating_sub(millis));
@@ -259,8 +262,8 @@ impl Watchdog {
 
     fn publish(&self, watched: &[Watched]) {
         let before = self.stall();
-        // A thread that waits for the disk may reach the limit slightly before the disk itself
-        // does.
+        // Consider every activity that is at least halfway to the limit as a possible cause. A
+        // thread that is waiting for the disk may time out slightly before the disk does.
         let slow = watched.iter().filter(|it| it.without_progress >= self.limit / 2);
         if let Some(cause) = slow.map(|it| it.activity).min() {
             self.cause.store(cause as usize, Ordering::Relaxed);
@@ -294,8 +297,8 @@ impl Watchdog {
         (duration >= self.limit).then_some(Stall { activity, duration })
     }
 
-    /// Returns whether some activity has used up half of the limit. Such a node is no better than a
-    /// leader that has just stalled, because both probably suffer from the same cause.
+    /// Returns whether any activity has made no progress for half of the stall limit. Such a node
+    /// should not take over from a stalled leader, because both probably have the same problem.
     pub(crate) fn is_stalling(&self) -> bool {
         self.longest_without_progress() >= self.limit / 2
     }

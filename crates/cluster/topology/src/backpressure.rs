@@ -17,12 +17,12 @@ const MIN_BATCH: usize = 16;
 /// include an outage.
 const MAX_LINK_PAUSE: Duration = Duration::from_secs(2);
 
-/// The limits for the writes of a shard whose followers receive or apply entries slowly.
+/// The write rate limits for a shard whose followers are slow to receive or apply entries.
 #[derive(Clone, Copy, Debug)]
 pub struct Backpressure {
     /// The estimated time that a majority needs to apply the entries that it has stored.
     pub backlog: Duration,
-    /// The estimated time that a majority needs to apply one effect.
+    /// The estimated time that a majority of the replicas needs to apply one write operation.
     pub effect_time: Duration,
     /// The rate at which the followers receive data in bytes per second, if bandwidth is a limiting
     /// factor.

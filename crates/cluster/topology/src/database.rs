@@ -18,7 +18,8 @@ pub const ELEMENTS: FixedKeyspace =
 pub const CHANGES: FixedKeyspace =
     FixedKeyspace { number: KeyspaceNumber((1 << 14) - 2), name: "changes" };
 
-/// The bit that marks a database or keyspace number as staged.
+/// The bit that marks a database or keyspace number as a staging area, into which replacement data
+/// is loaded.
 const STAGED: u16 = 1 << 15;
 
 /// Returns whether a keyspace belongs to a [staged](Database::staged) database.

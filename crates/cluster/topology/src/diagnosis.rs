@@ -4,11 +4,11 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// What a node found when it tried to connect to the peer address of another node.
+/// The reason why a node could not connect to another node's peer address.
 ///
-/// A cause carries no text, so nothing that the process at that address sends can appear in the
-/// status. The variants are ordered from the most informative to the least, and if nodes find
-/// different causes, the status shows the first one.
+/// A cause contains no free-form text, so the remote process cannot inject anything into the
+/// cluster status. The variants are ordered from most to least informative, and if nodes report
+/// different causes, the status shows the first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum UnreachableCause {
@@ -20,7 +20,8 @@ pub enum UnreachableCause {
     AnotherNode,
     /// The process has the expected node id, but not that node's data directory.
     AnotherDirectory,
-    /// The called node knows the observer at another address, and has no confirmation of a move.
+    /// The remote node expects the connecting node at a different address, and the address change
+    /// has not been confirmed.
     AddressNotConfirmed,
     /// The two nodes have no cluster secret in common.
     WrongSecret,
@@ -30,11 +31,11 @@ pub enum UnreachableCause {
     TlsMismatch,
     /// The certificate of the called node has expired, or is not valid yet.
     CertificateExpired,
-    /// The certificate of the called node has an unknown authority, or names another address.
+    /// The remote node's certificate was issued by an unknown CA or for a different address.
     CertificateRejected,
-    /// The called node considers the observer's certificate expired, or not valid yet.
+    /// The remote node considers the connecting node's certificate expired or not yet valid.
     ObserverCertificateExpired,
-    /// The called node does not trust the observer's certificate.
+    /// The remote node does not trust the connecting node's certificate.
     ObserverCertificateRejected,
     /// The process does not speak the peer protocol.
     NotANode,
@@ -44,14 +45,15 @@ pub enum UnreachableCause {
     ConnectionRefused,
     /// The attempt timed out, or there is no route to the machine.
     NoAnswer,
-    /// The connection failed in another way, or a newer release has reported the cause.
+    /// The connection failed for another reason, or a newer release reported a cause that this one
+    /// does not know.
     #[serde(other)]
     Unknown,
 }
 
 impl UnreachableCause {
-    /// Returns whether the node is running, and a correction of settings or certificates brings it
-    /// back. Such a node should be neither removed nor recovered from.
+    /// Returns whether the node is running and only needs its settings or certificates fixed. In
+    /// that case, the operator should neither remove the node nor force a recovery.
     pub fn is_misconfiguration(self) -> bool {
         matches!(
             self,
@@ -66,7 +68,7 @@ impl UnreachableCause {
     }
 }
 
-/// Writes the name that the cause has in JSON and in the labels of metrics.
+/// Formats the cause as it appears in JSON and in metric labels.
 impl fmt::Display for UnreachableCause {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.serialize(f)

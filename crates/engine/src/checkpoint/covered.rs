@@ -15,13 +15,15 @@ use crate::reclaim::pin;
 /// The state of all segments and keyspaces when a checkpoint begins.
 pub(super) struct CoveredSegments<'a> {
     segments: &'a Segments,
-    /// Each keyspace, with the sequence number up to which it has been cleared. If a keyspace is
-    /// cleared again while its tables are being copied, recovery ignores those tables. That is safe
-    /// because all of its valid records then follow the covered part of the log.
+    /// Each keyspace, with the sequence number of its most recent clear operation.
+    ///
+    /// If a keyspace is cleared again while the checkpoint is being written, recovery ignores its
+    /// checkpointed index. This is safe because all of its live records are then in the part of the
+    /// log that is replayed.
     pub(super) keyspaces: Vec<(Arc<KeyspaceState>, Sequence)>,
-    /// Number of key ranges removed before the checkpoint began. The checkpoint may safely lack a
-    /// range that is removed later, because all valid records in that range follow the covered part
-    /// of the log.
+    /// Number of range removals made before the checkpoint began. A range that is removed later may
+    /// be missing from the checkpoint, which is safe because all live records in that range are in
+    /// the part of the log that is replayed.
     pub(super) removals: u64,
     before: Vec<(Arc<Segment>, CheckpointedSegment)>,
 }
@@ -63,11 +65,14 @@ impl CoveredSegments<'_> {
                 (SegmentRole::Log, Some(gap)) if segment.id > gap => {
                     (record.covered, record.usage) = (HEADER, SegmentUsage::default());
                 }
-                // Survivor segments must be read in full, because they may shadow replayed records.
-                // Any of their keys that the checkpoint lacks were removed before the gap. This
-                // applies even to segments created before the gap: a tombstone may have been copied
-                // there while the entry was applied, and a restart may have made the entry pending
-                // again.
+                // While a replicated entry is still unapplied, recovery must read all compaction
+                // output segments in full, because their records may shadow replayed ones. If the
+                // checkpoint lacks one of their keys, that key was removed before the replayed part
+                // of the log.
+                //
+                // This includes segments that are older than the unapplied entry. The entry may
+                // have been applied earlier, when a tombstone was copied to such a segment, and
+                // become pending again after a restart.
                 (SegmentRole::Survivors, Some(_)) => record.replay = ReplayExtent::Whole,
                 _ => {}
             }
@@ -78,7 +83,8 @@ impl CoveredSegments<'_> {
         CoveredSegments { segments, keyspaces, removals, before }
     }
 
-    /// Returns the regular and the displaced entries of `table` that belong in the checkpoint.
+    /// Returns the entries of `table` to store in the checkpoint. Entries that a write replaced
+    /// without reading their records are returned separately.
     pub(super) fn table_entries(
         &self,
         index: &Index,

@@ -164,8 +164,8 @@ impl Checkpoint {
     }
 }
 
-/// Adds a displaced entry to an index. Returns `None` if its tag does not match the displacing key,
-/// or if it is already present.
+/// Restores an index entry that a write had replaced without reading its record. Returns `None` if
+/// the entry's hash tag does not match the key of that write, or if the entry is already present.
 fn displace(
     (keyspaces, seed): (&Keyspaces, HashSeed),
     index: &Index,

@@ -23,12 +23,13 @@ use crate::log::credit::{GarbagePressure, MAX_WAIT};
 use crate::log::reserve::SpaceClaim;
 use crate::options::Maintenance;
 
-/// Fraction of the reclaimed bytes that is granted to writers as credit. The remainder lets
-/// compaction catch up.
+/// While writes are throttled, writers may append this fraction of the bytes that compaction
+/// reclaims. The remainder lets compaction catch up.
 const CREDITED_FRACTION: f64 = 0.75;
 /// Garbage is measured whenever the log has grown by the segment size divided by this value.
 const PART_OF_SEGMENT: u64 = 16;
-/// How often a waiting writer checks its credit.
+/// How often a throttled writer checks whether compaction has reclaimed enough space for it to
+/// continue.
 const RETRY_DELAY: Duration = Duration::from_millis(1);
 
 /// The amount of garbage in the log and its limit, in bytes.
@@ -78,7 +79,8 @@ impl GarbageLevel {
     }
 }
 
-/// Returns the write credit earned for each byte that a rewrite of `victim` reads or writes.
+/// Returns how many bytes throttled writers may append for each byte that compaction reads or
+/// writes while rewriting `victim`.
 pub(super) fn credit_rate(survey: &SegmentSurvey, victim: &Segment) -> f64 {
     let garbage = survey.reclaimable_bytes(victim);
     let length = victim.records_length();
@@ -109,8 +111,8 @@ impl Compactor {
         }
     }
 
-    /// Blocks a writer while write credit is exhausted, unless it only removes keys. The caller
-    /// must not hold the appender lock.
+    /// Blocks a throttled writer until compaction has made enough progress. Writes that only remove
+    /// keys are never blocked. The caller must not hold the appender lock.
     #[inline]
     pub fn await_credit(&self, claim: impl FnOnce() -> SpaceClaim) {
         if self.segments.credit.is_exhausted() && claim() == SpaceClaim::Growth {

@@ -45,8 +45,8 @@ pub(super) enum OutputConstraint {
 /// reclaim.
 pub(super) struct SegmentSurvey {
     pub all: Vec<Arc<Segment>>,
-    /// The two lowest `born` sequence numbers, which suffice to find the minimum with any one
-    /// segment excluded.
+    /// The creation sequence numbers of the two oldest segments. Two are enough to find the minimum
+    /// when any one segment is excluded.
     births: [Sequence; 2],
     /// Segments that must not be rewritten now.
     excluded: Vec<SegmentId>,
@@ -71,8 +71,8 @@ impl SegmentSurvey {
         SegmentSurvey { excluded: excluded.to_vec(), ..self }
     }
 
-    /// Returns the lowest `born` sequence number of all segments. Tombstones below it no longer
-    /// shadow any record.
+    /// Returns the sequence number at which the oldest segment was created. Older tombstones no
+    /// longer shadow any record.
     pub fn oldest_creation_sequence(&self) -> Sequence {
         self.births[0]
     }

@@ -63,8 +63,8 @@ const BUSY_GAIN: f64 = 4.0;
 /// Maximum number of segments in one job. This bounds the extra disk space and keeps individual
 /// reads large.
 const MAX_SOURCES: u64 = 32;
-/// An idle store may seal the active segment for defragmentation once it holds the segment size
-/// divided by this value.
+/// An idle store may seal the active segment early in order to defragment it, once the segment is
+/// at least `1 / PART_OF_SEGMENT` full.
 const PART_OF_SEGMENT: u64 = 16;
 /// During a full compaction, defragmentation copies at most this multiple of the log size,
 /// regardless of concurrent writes.
@@ -355,8 +355,8 @@ impl Defragmenter {
 
 fn end_merge(compactor: &Compactor, survivors: &mut CompactionWriter) -> Result<()> {
     compactor.count_originals_as_stale();
-    // Seal the output. Otherwise, shorter runs would be appended to it, and merging those would
-    // copy the long run again.
+    // Seal the output segment, which now holds one long sorted run. If shorter runs were appended
+    // to it, merging them later would copy the long run again.
     survivors.seal(&compactor.segments)
 }
 

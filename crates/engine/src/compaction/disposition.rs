@@ -57,10 +57,12 @@ impl OriginTracker {
         origin
     }
 
-    /// Records that corrupt data was skipped, which may have included the first record of a batch.
-    /// The rest of the batch is treated as part of a replicated log entry, because its tombstones
-    /// must not be kept if that entry was truncated. Any other tombstones in such a segment shadow
-    /// nothing (see [`can_discard`]).
+    /// Records that corrupt data was skipped.
+    ///
+    /// The skipped data may have included the first record of a batch, which identifies the kind of
+    /// batch. The remaining records are assumed to belong to a replicated log entry, because the
+    /// tombstones of a truncated entry must not be kept. The assumption is harmless otherwise,
+    /// since other tombstones in such a segment shadow nothing (see [`can_discard`]).
     pub(super) fn skip_corruption(&mut self) {
         self.current = RecordOrigin::Entry;
     }

@@ -41,7 +41,7 @@ use crate::record::{BatchPosition, RecordKind};
 
 /// Approximate number of candidate split points in a segment.
 const SPLIT_POINTS: u64 = 4096;
-/// Minimum space to use for a part, in bytes.
+/// Minimum number of bytes to process at a time when a segment is rewritten incrementally.
 const MIN_PART_BYTES: u64 = 4 << 10;
 
 impl CompactionWriter {
@@ -151,9 +151,10 @@ impl CompactionWriter {
     }
 }
 
-/// Returns the maximum length of a part in bytes. A half-copied part frees nothing, so the part
-/// must fit on the disk even if all of its records are live and concurrent writes use all the space
-/// they are allowed.
+/// Returns how many bytes of a segment can be rewritten in the next step.
+///
+/// An unfinished step frees no space. The step must therefore fit on the disk even if all of its
+/// records are live and concurrent writes use all the space that they are allowed.
 fn space_for_a_part(compactor: &Compactor) -> u64 {
     // Even if the disk reserve cannot be fully restored, it absorbs the space that the previous
     // part freed.

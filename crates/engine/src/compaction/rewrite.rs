@@ -37,7 +37,8 @@ impl CompactionWriter {
         let holds = victim.segment.total_holds();
         self.missed = false;
         if !victim.segment.is_compactable() {
-            // A writer placed a hold on one of the segment's values after the segment was chosen.
+            // Skip the segment, because a concurrent write has pinned one of its values since it
+            // was chosen for compaction.
             return Ok(());
         }
         let StoreContents { segments, keyspaces, .. } = &*compactor.contents;
@@ -210,8 +211,9 @@ impl Rewrite<'_> {
                 Some(record) => record,
                 None => read_into(victim, offset, &mut content)?,
             };
-            // Decide again, because the key may have changed since the scan. A new output segment
-            // also takes its `born` sequence number from the decision, so it must be recent.
+            // Check again whether to keep the record, because its key may have changed since the
+            // scan. The check also provides the creation sequence number for a new output segment,
+            // which must be up to date.
             let from = victim.location(offset);
             self.copy(&record, CopyDecision::for_record(compactor, &record, origin, from, floor)?)?;
             if self.end_step_if_due()?.is_break() {

@@ -25,7 +25,8 @@ const WINDOW: u64 = 160 << 10;
 const VALUE_BYTES_PER_POSITION: usize = 80 << 10;
 /// Values shorter than this many bytes are never compressed.
 const MIN_COMPRESSED_VALUE: usize = 64;
-/// A value is stored compressed only if that saves at least its length divided by this number.
+/// A value is stored compressed only if that shrinks it by at least `1 / LEAST_SAVING` of its
+/// length.
 const LEAST_SAVING: usize = 8;
 /// A dictionary is limited to the segment size divided by this value.
 const PART_OF_SEGMENT: u64 = 64;

@@ -74,8 +74,8 @@ impl Compactor {
         Ok(done)
     }
 
-    /// Returns whether `segment` is a candidate for compression. No segment is while a snapshot
-    /// exists, because the snapshot would keep the old file on disk next to the new one.
+    /// Returns whether `segment` is a candidate for compression. Always returns false while a
+    /// snapshot exists, because the snapshot would keep the old file on disk next to the new one.
     fn may_shrink(&self, segment: &Segment) -> bool {
         segment.dictionary.get().is_none()
             && !segment.is_incompressible.load(Ordering::Relaxed)

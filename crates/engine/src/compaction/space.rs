@@ -12,8 +12,8 @@ use crate::log::reserve::{DiskFullness, REQUEST_TIMEOUT, SpaceClaim};
 use crate::reclaim;
 use crate::replicated::LockedLogs;
 
-/// When disk space is low, an open segment is sealed once its garbage exceeds its size divided by
-/// this value.
+/// When disk space is low, an open segment is sealed once more than `1 / STALE_PART` of it is
+/// garbage.
 const STALE_PART: u64 = 64;
 /// Minimum bytes of garbage for sealing a segment early in a replicated store. Retained log entries
 /// can delay its removal for a long time, and every additional segment occupies a disk block.
@@ -21,7 +21,7 @@ const MIN_GARBAGE_WITH_ENTRIES: u64 = 4 << 10;
 /// Maximum number of times a write frees space and retries, in case a concurrent compaction keeps
 /// taking that space.
 const ATTEMPTS: u32 = 4;
-/// Interval at which a write that waits for room measures the disk.
+/// How often a write that is waiting for disk space checks the free space again.
 const ROOM_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The outcome of an attempt to free disk space by compaction.
@@ -56,9 +56,11 @@ impl Compactor {
         }
     }
 
-    /// Frees space and retries a write that grows the store. Callers are expected to hold back
-    /// writers before the disk fills up, so this handles writes that were already in flight, or
-    /// whose space compaction has used for its copies.
+    /// Frees disk space and retries a write that grows the store.
+    ///
+    /// Callers normally stop accepting writes before the disk is full. This handles writes that
+    /// were already in flight, and writes that failed because compaction was using the space for
+    /// its copies.
     #[cold]
     fn compact_and_grow<T>(&self, mut write: impl FnMut() -> Result<T>) -> Result<T> {
         let mut attempts = 1;
@@ -101,13 +103,14 @@ impl Compactor {
         }
     }
 
-    /// Whether compaction, or other work that excludes it, is in progress.
+    /// Returns whether compaction is running, or another maintenance task that cannot run
+    /// concurrently with compaction.
     pub fn is_running(&self) -> bool {
         self.maintenance.try_lock().is_none()
     }
 
-    /// Blocks until the maintenance thread has made room for a write of `bytes`, until it has
-    /// nothing left to free, or until the request expires.
+    /// Blocks until the maintenance thread has freed enough disk space for a write of `bytes`.
+    /// Gives up if there is nothing left to reclaim or the wait times out.
     pub fn await_room(&self, claim: SpaceClaim, bytes: u64) {
         let reserve = &self.segments.reserve;
         let deadline = self.segments.disk.monotonic() + REQUEST_TIMEOUT;
@@ -192,7 +195,8 @@ impl Compactor {
                 return Ok(ReclaimOutcome::Blocked);
             }
         }
-        // Verify displaced records first, because most of them turn out to be stale.
+        // First check the records whose index entries were replaced without being read, because
+        // most of them turn out to be stale.
         let _ = blind::verify_all(&self.segments, &self.contents.keyspaces);
         let Some(mut survivors) = self.maintenance.lock_with_timeout() else {
             return Ok(ReclaimOutcome::Blocked);

@@ -40,12 +40,12 @@ pub struct CompactionWriter {
     filled: Vec<Arc<Segment>>,
     pub(super) scratch: Vec<u8>,
     moves: Vec<PendingRelocation>,
-    /// Whether a key received a new record while its value was being copied with the previous
-    /// record's deadline. The new record may still refer to the original value.
+    /// Whether a key was updated while compaction was copying its value. The update may still refer
+    /// to the original value, so the old segment cannot be removed yet.
     pub(super) missed: bool,
-    /// The segment and offset of a tail that was copied but could not be truncated because of a
-    /// reader. This keeps the next attempt from spending the disk reserve on the same tombstones
-    /// again.
+    /// The position of a segment tail that has been copied, but could not be truncated because a
+    /// reader was using it. Remembering it keeps the next attempt from wasting reserved disk space
+    /// on copying the same tombstones again.
     pub(super) copied_tail: Option<(SegmentId, u64)>,
     pub(super) compressor: Compressor,
 }
@@ -70,7 +70,7 @@ impl Default for CompactionWriter {
 pub(super) struct CopyDecision {
     pub(super) fate: Disposition,
     from: Location,
-    /// The lowest sequence number that a record superseding this one after the decision can have.
+    /// A lower bound on the sequence number of any future write that supersedes this record.
     born: Sequence,
 }
 
@@ -378,8 +378,8 @@ fn swap(
     std::hint::black_box(moves.iter().filter(is_there).count());
     let mut index = keyspace.index.lock();
     let mut all_merged = true;
-    // Moving a record does not change its metered weight, but the initial count, if still running,
-    // may have visited only one of the two locations.
+    // Moving a record normally does not affect the usage meters. If their initial scan is still
+    // running, however, it may have visited only one of the record's two locations.
     let is_counting = contents.metering.is_initial_scan_running();
     for entry in moves {
         let new = output.segment.location(entry.offset);

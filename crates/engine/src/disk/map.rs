@@ -108,9 +108,9 @@ impl Mapping {
         let mut resident = [0_u8; MAX_PAGES_ASKED];
         let asked = pages.min(MAX_PAGES_ASKED);
         let first = start.wrapping_sub(before);
-        // SAFETY: `first` is the start of a page of the mapping, which is page-aligned itself. The
-        // pages start inside the range that `at` checked. `resident` has a byte for each page. The
-        // call does not access the pages.
+        // SAFETY: `first` is page-aligned and lies within the mapping, and every queried page
+        // starts inside the range that `at` checked. `resident` has one byte for each page.
+        // `mincore` does not access the pages themselves.
         let answer = unsafe { libc::mincore(first.cast(), asked * page, resident.as_mut_ptr()) };
         // If the call fails, assume that the pages are resident.
         answer != 0 || resident[..asked].iter().all(|byte| byte & 1 == 1)

@@ -135,9 +135,9 @@ pub trait Disk: Send + Sync + Debug {
     /// # Errors
     /// Returns [`LockError::Held`] if a writer holds the lock.
     fn lock_shared(&self, path: &Path) -> Result<Box<dyn DiskLock>, LockError>;
-    /// Locks the directory of a lock file that does not exist, while a copy of a store is written
-    /// there. This creates nothing, and excludes [`lock_shared`](Disk::lock_shared) and other
-    /// callers of this method.
+    /// Locks the directory that contains the given lock file path, without creating the file. This
+    /// protects a directory while a store is being copied into it. The lock conflicts with
+    /// [`lock_shared`](Disk::lock_shared) and with other calls to this method.
     ///
     /// # Errors
     /// Returns [`LockError::Held`] if the directory is already locked, and [`LockError::Io`] on

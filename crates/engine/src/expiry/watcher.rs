@@ -56,8 +56,8 @@ impl DeadlineNotifier {
         self.state.read().unwrap_or_else(PoisonError::into_inner).period
     }
 
-    /// Notifies the watcher that a sweep pass has finished, unless the pass began in an earlier
-    /// period.
+    /// Notifies the watcher that the expiry sweep has finished a full pass. Does nothing if the
+    /// pass began before the previous notification, or before the watcher was installed.
     pub fn end_pass(&self, began_in: SweepPeriod) {
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
         if state.period == began_in {

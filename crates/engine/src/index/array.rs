@@ -30,7 +30,8 @@ use crate::reclaim::{Guard, Published};
 /// A non-empty, fixed-size array of hash buckets. Only the writer may call methods that modify it.
 pub struct BucketArray {
     pub(super) lines: AlignedBuckets,
-    /// The per-entry marks, which are allocated when the first one is set.
+    /// The application-defined 5-bit value (mark) of each entry. The storage is allocated when the
+    /// first mark is set.
     pub(super) marks: Published<SlotMarks>,
 }
 

@@ -46,10 +46,12 @@ impl DisplacedEntry {
     }
 }
 
-/// Maps the bits of each displaced entry in a table to the key that displaced it.
+/// The entries of one table that writes replaced without reading their records. Each packed entry
+/// maps to the key of the write that replaced it.
 type List = BTreeMap<u64, Box<[u8]>>;
 
-/// The displaced entries of an index.
+/// The index entries that writes have replaced without reading their records. They are kept until
+/// verified, because each may belong to a different key with the same hash.
 #[derive(Default)]
 pub(super) struct DisplacedEntries {
     /// The per-table lists, which are allocated when the first entry is displaced.
@@ -104,7 +106,7 @@ fn with_tag(list: &List, tag: Tag) -> impl Iterator<Item = (Entry, &[u8])> {
     entries.take_while(move |(entry, _)| entry.tag() == tag)
 }
 
-/// A guard that prevents entries of an index from being displaced.
+/// A guard that prevents writes from replacing index entries without first checking their keys.
 #[must_use]
 pub struct DisplacementPause<'a>(&'a AtomicU64);
 
@@ -116,8 +118,8 @@ impl Drop for DisplacementPause<'_> {
 
 /// Reads that include displaced entries.
 impl Index {
-    /// Searches like [`find`](Index::find), but also finds `key` if another key has displaced its
-    /// entry.
+    /// Looks up `key` like [`find`](Index::find), but also succeeds if a write of a different key
+    /// with the same hash has replaced (displaced) its entry.
     #[inline(always)]
     pub fn find_key<E>(
         &self,
@@ -166,7 +168,8 @@ impl Index {
         found
     }
 
-    /// Returns the locations with the tag of `hash` that were displaced by keys other than `key`.
+    /// Returns the record locations that match `hash` but whose index entries were replaced by
+    /// writes of keys other than `key`.
     fn displaced_by_others(&self, hash: KeyHash, key: &[u8]) -> Vec<Location> {
         let list = self.displaced.list(self.position(hash.table()));
         let entries = list.iter().flat_map(|list| with_tag(list, hash.tag()));
@@ -238,8 +241,8 @@ impl Index {
         (locations, displaced)
     }
 
-    /// Returns the number of keys, or `None` if it cannot be known without verifying displaced
-    /// entries.
+    /// Returns the exact number of keys, or `None` while some entries that writes have replaced
+    /// still need to be checked for hash collisions.
     pub fn exact_len(&self) -> Option<u64> {
         let restored = self.restored_count();
         let len = self.len();
@@ -252,8 +255,8 @@ impl Index {
         self.displaced.restored.load(Ordering::SeqCst)
     }
 
-    /// Returns whether the tables have contained every key since
-    /// [`restored_count`](Index::restored_count) returned the given count.
+    /// Returns whether no key can have been missing from the hash tables, as a displaced entry,
+    /// since [`restored_count`](Index::restored_count) returned `restored`.
     #[inline]
     fn was_complete_since(&self, restored: u64) -> bool {
         // The order of these loads matters, because restoring an entry increments the restore
@@ -264,8 +267,9 @@ impl Index {
 
 /// Methods for displacing entries and verifying them later.
 impl Index {
-    /// Returns the location that a write of `key` may displace, which must be the only candidate
-    /// that a lookup would read. The result is only a hint unless the caller holds the writer lock.
+    /// Returns the record location whose index entry a write of `key` may replace without reading
+    /// the record. This requires that no other entry matches the key's hash. The result is only a
+    /// hint unless the caller holds the writer lock.
     pub fn displaceable_location(
         &self,
         guard: &Guard,
@@ -281,8 +285,8 @@ impl Index {
         first.filter(|_| !has_two && self.displaced_by_others(hash, key).is_empty())
     }
 
-    /// Prevents displacement until the guard is dropped. A writer that is already active may still
-    /// displace entries.
+    /// Prevents writes from replacing index entries without checking their keys, until the guard is
+    /// dropped. A write that is already in progress is not affected.
     pub fn pause_displacement(&self) -> DisplacementPause<'_> {
         self.displaced.pauses.fetch_add(1, Ordering::SeqCst);
         DisplacementPause(&self.displaced.pauses)
@@ -315,8 +319,10 @@ impl Index {
 }
 
 impl IndexWriter<'_> {
-    /// Saves the entry for a [`displaceable_location`](Index::displaceable_location) `location`
-    /// that the caller is about to replace, and adds its memory usage to `bytes`.
+    /// Saves an index entry that the caller is about to replace without reading its record, so that
+    /// it can be restored if it belongs to another key. `location` must come from
+    /// [`displaceable_location`](Index::displaceable_location). The memory used is added to
+    /// `bytes`.
     pub fn displace(&self, hash: KeyHash, key: &[u8], location: Location, bytes: &Arc<AtomicU64>) {
         let index = self.index;
         let displaced = &self.index.displaced;

@@ -193,9 +193,11 @@ impl IndexHistory {
         HistoryLookup::Cleared(entries.map(|entry| entry.location()).collect())
     }
 
-    /// Returns the saved entries of a table if the index has been cleared since change number
-    /// `start`, along with the hash and one record of each of its keys that has changed since then.
-    /// `hashes` holds the lowest hashes of this table and the next.
+    /// Returns how one hash table has changed since change number `start`.
+    ///
+    /// The result contains the table's former entries if the index has been cleared, and a hash and
+    /// record location for each key that has changed. `hashes` holds the lowest hashes of this
+    /// table and the next one.
     pub fn table_changes_since(
         &self,
         start: u64,

@@ -81,7 +81,8 @@ use crate::ids::Location;
 use crate::reclaim::{Guard, Published, collect, pin};
 use crate::snapshots::Limits;
 
-/// Overlays with at least this many changes are freed eagerly.
+/// The overlay that makes a multi-key update atomic is freed eagerly if it holds at least this many
+/// changes.
 const MANY_CHANGES: usize = 64;
 
 /// A hash index from keys to record locations, with lock-free reads.
@@ -199,8 +200,8 @@ impl Index {
             if let Ok(Some(_)) = found {
                 return found;
             }
-            // A hidden location is only known to refer to the old record while the overlay is still
-            // published. After that, the location may be reused for another record.
+            // Check that the overlay is still published. Once it is withdrawn, a location that it
+            // marked as superseded may be reused for another record.
             let now = self.overlay.load(guard);
             if !has_hidden || now.is_some_and(|now| std::ptr::eq(now, overlay)) {
                 return failure.map_or(found, Err);
@@ -307,9 +308,11 @@ impl Index {
         self.history.lookup_since(start, hash, self.position(hash.table()))
     }
 
-    /// Returns a table's entries for a snapshot taken before change number `start`, blocking
-    /// writers while it copies them. The entries of keys changed since then may be too new, so the
-    /// hash and one record of each such key are returned as well.
+    /// Returns a table's entries for a snapshot taken before change number `start`. Writers are
+    /// blocked during the copy.
+    ///
+    /// Keys that have changed since the snapshot may have entries that are too new. The hash and a
+    /// record location of each such key are therefore returned as well.
     pub fn entries_at_snapshot(
         &self,
         start: u64,

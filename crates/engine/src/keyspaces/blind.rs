@@ -39,9 +39,11 @@ use crate::log::read_ahead::ReadAhead;
 use crate::log::{Segment, Segments};
 use crate::reclaim::{Guard, pin};
 
-/// Displaced entries may use up to the memory budget divided by this value.
+/// The index entries that writes have replaced without reading their records may use up to
+/// `1 / SHARE_OF_BUDGET` of the memory budget.
 const SHARE_OF_BUDGET: u64 = 8;
-/// Bytes of memory that displaced entries may use, however small the memory budget is.
+/// Lower bound, in bytes, on the memory limit for index entries that writes have replaced without
+/// reading their records.
 const MIN_BACKLOG_BYTES: u64 = 1 << 20;
 /// Maximum distance in bytes between two records that are verified with one disk request. On an
 /// IOPS-limited disk, a large request costs the same as a small one.
@@ -55,7 +57,8 @@ const MIN_CHUNK_BYTES: u64 = 1 << 20;
 /// chunk begins.
 const CHUNK_READ_AHEAD: usize = 4 << 20;
 
-/// Tracks the memory used by the displaced entries of all indexes.
+/// Tracks the memory used by displaced entries, which are index entries that writes have replaced
+/// without reading their records.
 #[derive(Debug, Default)]
 pub struct DisplacedBacklog {
     pub bytes: Arc<AtomicU64>,
@@ -105,8 +108,9 @@ pub fn find_displaceable_record<'g>(
     (!must_be_read).then_some((segment, location))
 }
 
-/// Removes displaced records from `locations` if they are stale or their keys are unreadable, and
-/// returns the read errors. The thread must have stayed pinned since both lists were obtained.
+/// Filters `locations` by checking the records whose index entries were replaced without being
+/// read. Records that are stale or whose keys are unreadable are removed, and any read errors are
+/// returned. The thread must have stayed pinned since it obtained the locations and entries.
 pub fn omit_stale(
     segments: &Segments,
     locations: &mut Vec<Location>,
@@ -126,8 +130,8 @@ pub fn omit_stale(
     errors
 }
 
-/// Returns the length of a displaced record if it belongs to the displacing key, which makes it
-/// stale.
+/// Checks whether a record that a write replaced without reading it really belongs to the written
+/// key. If so, the record is stale and its length is returned.
 fn stale_length(
     segments: &Segments,
     displaced: &DisplacedEntry,
@@ -138,10 +142,11 @@ fn stale_length(
     Ok(segment.match_key(guard, location.offset(), &displaced.by)?.map(|found| found.length))
 }
 
-/// Verifies every entry, in all keyspaces, that was displaced before this call.
+/// Checks every index entry that an earlier write replaced without reading its record, and restores
+/// those that belong to a different key with the same hash.
 ///
 /// # Errors
-/// Fails if the key of a record cannot be read. All other entries are still verified.
+/// Fails if the key of a record cannot be read. All other entries are still checked.
 pub fn verify_all(segments: &Segments, keyspaces: &Keyspaces) -> Result<()> {
     verify(segments, keyspaces.all().iter().map(|keyspace| &**keyspace), |_| true)
 }
@@ -174,9 +179,10 @@ fn verify_before(
     verify(segments, keyspaces.all().iter().map(|keyspace| &**keyspace), is_wanted)
 }
 
-/// Pauses displacement and verifies a keyspace's displaced entries, so that its tables contain
-/// every key until the returned guard is dropped. Unreadable records are treated as stale during
-/// that time.
+/// Ensures that a keyspace's hash tables contain every key until the returned guard is dropped.
+///
+/// This suspends blind writes and verifies the entries that earlier blind writes have replaced.
+/// Unreadable records are treated as stale while the guard is held.
 pub fn complete<'k>(
     segments: &Segments,
     keyspace: &'k KeyspaceState,
@@ -196,8 +202,8 @@ pub fn len(segments: &Segments, keyspace: &KeyspaceState) -> u64 {
     })
 }
 
-/// A guard that prevents entries from being displaced in the chunks of a segment that compaction
-/// has reached.
+/// A guard that disables blind writes for the records that compaction has reached in a segment. A
+/// write to such a key must read the old record before replacing its index entry.
 ///
 /// ```text
 ///  │ copied │ copied │ in the page cache │ sets are still blind         │

@@ -199,8 +199,8 @@ impl Catalog {
         self.entry(one).name = name;
     }
 
-    /// Discards dropped keyspaces and removed ranges whose records can no longer be in any segment.
-    /// `oldest` is the lowest `born` sequence number of all segments.
+    /// Forgets dropped keyspaces and removed ranges once no segment can contain their records.
+    /// `oldest` is the sequence number at which the oldest segment was created.
     pub fn prune_removed(&mut self, oldest: Sequence) {
         // Allow one extra sequence number, because compaction may just have copied a record into a
         // segment created right after the last write.

@@ -57,8 +57,8 @@ impl KeyIndex {
         }
     }
 
-    /// Returns the number of keys, or `None` if it cannot be known without verifying displaced
-    /// entries.
+    /// Returns the exact number of keys, or `None` while some entries that writes have replaced
+    /// still need to be checked for hash collisions.
     pub fn exact_len(&self) -> Option<u64> {
         match self {
             KeyIndex::Hashed(index) => index.exact_len(),
@@ -66,7 +66,8 @@ impl KeyIndex {
         }
     }
 
-    /// Returns the total number of displaced entries that have been restored.
+    /// Returns how many index entries have been restored after a write of a different key with the
+    /// same hash replaced them.
     pub fn restored_count(&self) -> u64 {
         match self {
             KeyIndex::Hashed(index) => index.restored_count(),
@@ -74,7 +75,8 @@ impl KeyIndex {
         }
     }
 
-    /// Returns the number of keys, excluding those whose entries are displaced.
+    /// Returns the number of keys. The count omits any key whose entry was replaced by a colliding
+    /// key's write and has not been restored yet.
     pub fn len(&self) -> u64 {
         match self {
             KeyIndex::Hashed(index) => index.len(),
@@ -91,8 +93,8 @@ impl KeyIndex {
         }
     }
 
-    /// Returns whether the index cannot take any more keys, because even the headroom that new
-    /// writes leave is used up.
+    /// Returns whether the index is completely full, including the capacity that is held in reserve
+    /// and unavailable to new writes.
     #[inline]
     pub fn is_full(&self) -> bool {
         matches!(self, KeyIndex::Ordered(tree) if tree.is_full())

@@ -128,9 +128,9 @@ pub struct ActiveSegment {
     pub offset: u64,
     file: Arc<dyn DiskFile>,
     allocated: u64,
-    /// The reserve claim under which the file was last extended. A write with a weaker claim must
-    /// not use that preallocated space, because live data would otherwise gradually consume the
-    /// disk reserve.
+    /// The kind of write for which the file was last extended, which determines how much reserved
+    /// disk space it could use. Lower-priority writes must not use the preallocated space, or live
+    /// data would gradually consume the disk reserve.
     claim: SpaceClaim,
 }
 
@@ -404,7 +404,8 @@ impl Appender {
     }
 }
 
-/// Returns the disk reserve claim of a batch, which is the weakest claim among its records.
+/// Returns how much of the reserved disk space a batch may use, which is the least that any of its
+/// records may use.
 pub fn batch_claim<D: Appendable>(drafts: &[D]) -> SpaceClaim {
     drafts.iter().map(Appendable::claim).min().unwrap_or(SpaceClaim::Growth)
 }

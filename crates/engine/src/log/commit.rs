@@ -56,7 +56,7 @@ impl Change {
 pub struct UnsyncedBatch {
     /// The changes to apply after the sync, each with its key.
     pub changes: Vec<(Box<[u8]>, Change)>,
-    /// Holds on the values that the records refer to, which keep compaction from moving them until
+    /// Guards that keep compaction from moving the existing values that this batch refers to, until
     /// the batch is applied.
     #[expect(dead_code, reason = "held, not read")]
     pub values: ReusedValues,

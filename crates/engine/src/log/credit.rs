@@ -16,10 +16,11 @@ use std::time::Duration;
 
 use crate::disk::Disk;
 
-/// Maximum time that a write waits for credit. Compaction is also considered stuck after this long
-/// without progress.
+/// Maximum time that a throttled write waits for compaction. Compaction is also considered stuck
+/// after this long without progress.
 pub const MAX_WAIT: Duration = Duration::from_secs(1);
-/// Write credit is capped at the segment size divided by this value.
+/// Throttled writers can accumulate permission to append at most `1 / PART_OF_SEGMENT` of a
+/// segment.
 const PART_OF_SEGMENT: u64 = 4;
 const NO_CEILING: u64 = u64::MAX;
 
@@ -36,8 +37,8 @@ pub enum GarbagePressure {
 #[derive(Debug)]
 pub struct WriteCredit {
     disk: Arc<dyn Disk>,
-    /// The maximum credit in bytes, which also caps the debt that remains after compaction was
-    /// stuck.
+    /// The maximum number of bytes that throttled writers can be granted in advance. It also limits
+    /// how much they must make up for after exceeding their allowance while compaction was stuck.
     span: u64,
     appended: AtomicU64,
     /// The value of `appended` beyond which writers must wait. It is only modified while `times` is
@@ -114,7 +115,8 @@ impl WriteCredit {
         }
     }
 
-    /// Returns whether writes that add data must wait for credit.
+    /// Returns whether writers have used up their allowance, so that writes that add data must wait
+    /// for compaction.
     #[inline]
     pub fn is_exhausted(&self) -> bool {
         let ceiling = self.ceiling.load(Relaxed);

@@ -44,23 +44,23 @@ use crate::names::StorePaths;
 
 /// Allocation unit of file systems, in bytes.
 const BLOCK: u64 = 4 << 10;
-/// Minimum size in bytes of each share of the reserve, because a new segment and its first records
-/// need a few blocks.
+/// Minimum number of bytes reserved for each purpose, because a new segment and its first records
+/// need a few disk blocks.
 const MIN_SHARE: u64 = 4 * BLOCK;
 /// Maximum space reserved for removals, in bytes.
 const MAX_FOR_REMOVES: u64 = 192 << 20;
 /// Maximum space reserved for updates, in bytes.
 const MAX_FOR_UPDATES: u64 = 64 << 20;
-/// Tombstones count as garbage only beyond the log size divided by this value, because dropping
-/// them may require rewriting every segment.
+/// Tombstones count as reclaimable garbage only where they exceed `1 / TOLERATED_TOMBSTONES` of the
+/// log, because dropping them may require rewriting every segment.
 pub const TOLERATED_TOMBSTONES: u64 = 256;
 /// Maximum free space at which the disk counts as nearly full, in bytes.
 const MAX_MARGIN: u64 = 1 << 30;
 /// Maximum size of the reserve file in bytes.
 const CAPACITY: u64 = 1 << 30;
-/// Time after which a [request for room](DiskReserve::request) expires. Without this limit, garbage
-/// that compaction cannot free would hold up all writers indefinitely. It is shorter than the time
-/// after which a server considers a waiting thread stalled.
+/// How long a [request for disk space](DiskReserve::request) stays in effect. Without a limit,
+/// garbage that compaction cannot reclaim would block all writers indefinitely. The limit is short
+/// enough that the server's watchdog does not report a waiting thread as stalled.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How full the disk of a store is.
@@ -90,8 +90,8 @@ pub enum SpaceClaim {
     Growth,
     /// A write that changes existing data and may add a little, such as a deadline.
     Update,
-    /// A copy of the surviving part of some data, written so that the original can then be removed.
-    /// It always leaves enough space for that removal.
+    /// A write that copies the part of some data that is being kept, so that the original can be
+    /// removed. Such a write must leave enough space for the removal itself.
     Remainder,
     /// A write that does not increase the amount of live data. Replicated log entries also use this
     /// claim, because their leader has already checked for space.
@@ -117,14 +117,16 @@ pub struct ReserveShares {
 }
 
 impl ReserveShares {
-    /// Returns the shares for a log of `log` bytes, of which `garbage` can be freed, in `segments`
-    /// segments of at most `segment_size` bytes.
+    /// Computes how much disk space to reserve for each purpose. The log is `log` bytes long,
+    /// contains `garbage` reclaimable bytes, and consists of `segments` segments of at most
+    /// `segment_size` bytes.
     pub fn of(log: u64, garbage: u64, segments: u64, segment_size: u64) -> ReserveShares {
         let part = |share: u64| (log / share).max(MIN_SHARE);
         ReserveShares {
             updates: part(64).min(MAX_FOR_UPDATES),
             removes: part(64).min(MAX_FOR_REMOVES),
-            // If this share is smaller than a segment, compaction rewrites segments incrementally.
+            // The space reserved for compaction may be less than one segment, in which case
+            // segments are rewritten incrementally.
             compaction: part(16).min(segment_size.max(MIN_SHARE)),
             manifest: 4 * BLOCK + 32 * segments,
             margin: part(32).min(MAX_MARGIN),
@@ -144,7 +146,8 @@ impl ReserveShares {
         self.compaction.min(spare.saturating_add(self.garbage).saturating_sub(self.manifest) / 2)
     }
 
-    /// Returns how much of the `spare` space a write with this claim must leave.
+    /// Returns how many of the `spare` (free or reserved) bytes the given kind of write must leave
+    /// for higher-priority work.
     fn left_by(&self, claim: SpaceClaim, spare: u64) -> u64 {
         let compaction = self.kept_for_compaction(spare);
         match claim {
@@ -157,7 +160,7 @@ impl ReserveShares {
         }
     }
 
-    /// Returns how much of the `spare` space a write with this claim may use.
+    /// Returns how many of the `spare` (free or reserved) bytes the given kind of write may use.
     fn room(&self, claim: SpaceClaim, spare: u64) -> u64 {
         spare.saturating_sub(self.left_by(claim, spare))
     }
@@ -188,24 +191,26 @@ pub struct Room {
 }
 
 impl Room {
-    /// Returns the room of a store whose disk never becomes full.
+    /// Returns a value that represents unlimited disk space.
     pub fn unlimited() -> Room {
         Room { shares: ReserveShares::default(), spare: u64::MAX }
     }
 
-    /// Returns how many bytes a write with this claim can use without waiting for compaction.
+    /// Returns how many bytes the given kind of write can use without waiting for compaction.
     pub fn now(&self, claim: SpaceClaim) -> u64 {
         self.shares.room(claim, self.spare)
     }
 
-    /// Estimates how many bytes a write with this claim can use once all garbage has been freed.
-    /// The estimate assumes a complete reserve, because compaction borrows from it while it runs.
+    /// Estimates how many bytes the given kind of write can use once all garbage has been
+    /// reclaimed. The reserve is counted at its full size, because compaction only borrows from it
+    /// temporarily.
     pub fn after_compaction(&self, claim: SpaceClaim) -> u64 {
         let spare = self.spare.saturating_add(self.shares.garbage).max(self.shares.total());
         ReserveShares { garbage: 0, ..self.shares }.room(claim, spare)
     }
 
-    /// Whether a write of `bytes` does not fit now, but is expected to fit after compaction.
+    /// Returns whether a write of `bytes` does not fit on the disk now, but is expected to fit
+    /// after compaction.
     pub(crate) fn needs_compaction(&self, claim: SpaceClaim, bytes: u64) -> bool {
         self.now(claim) < bytes && bytes <= self.after_compaction(claim)
     }
@@ -232,7 +237,7 @@ struct LastCheck {
 pub enum ReleaseOutcome {
     /// Part of the reserve was turned into free space.
     Some,
-    /// The reserve has no space left for this claim.
+    /// No more reserved space may be released for this kind of write.
     Nothing,
 }
 
@@ -287,13 +292,13 @@ impl DiskReserve {
         self.last_check.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Updates the shares without resizing the reserve file.
+    /// Updates how many bytes are set aside for each purpose, without resizing the reserve file.
     pub fn set_shares(&self, shares: ReserveShares) {
         self.state().shares = shares;
     }
 
-    /// Grows the reserve to the total of `soon`. If there is not enough space, takes what is
-    /// available, up to the total of `now`.
+    /// Grows the reserve file to the size that the log will need `soon`. If the disk is too full
+    /// for that, takes as much space as possible, up to the size that the log needs `now`.
     ///
     /// # Errors
     /// Returns [`Error::DiskFull`] if the reserve could not be fully restored, and [`Error::Io`] on
@@ -336,21 +341,22 @@ impl DiskReserve {
         self.disk.free_space(&self.folder).unwrap_or(0)
     }
 
-    /// Returns the current shares and the spare space, which is the free space plus the reserve, in
-    /// bytes.
+    /// Returns how many bytes are set aside for each purpose, and the total of the free and
+    /// reserved bytes.
     fn measure(&self) -> (ReserveShares, u64) {
         let mut state = self.state();
         let _ = self.open(&mut state, Missing::Leave);
         (state.shares, state.held() + self.free())
     }
 
-    /// Returns how many bytes, free or reserved, a write with this claim may use now.
+    /// Returns how many bytes, free or reserved, the given kind of write may use now.
     pub fn available_bytes(&self, claim: SpaceClaim) -> u64 {
         let (shares, spare) = self.measure();
         shares.room(claim, spare)
     }
 
-    /// Returns how many bytes a write with this claim could use if the disk had no free space.
+    /// Returns how many reserved bytes the given kind of write could use if the disk had no free
+    /// space.
     pub fn available_reserved_bytes(&self, claim: SpaceClaim) -> u64 {
         let (shares, spare) = self.measure();
         shares.room(claim, spare.min(shares.total()))
@@ -457,14 +463,14 @@ impl DiskReserve {
         if self.last_check().unmet_request.is_some() { DiskFullness::Backlogged } else { fullness }
     }
 
-    /// Returns the room for writes. While space is ample, this reuses the last measurement, which
-    /// is renewed whenever a segment grows.
+    /// Returns the disk space available for writes. While space is ample, this reuses the last
+    /// measurement, which is refreshed whenever a segment grows.
     pub fn recent_room(&self) -> Room {
         let room = self.last_check().room.filter(|_| self.is_ample.load(Ordering::Acquire));
         room.unwrap_or_else(|| self.current_room())
     }
 
-    /// Measures the room for writes.
+    /// Measures the disk space that is currently available for writes.
     pub fn current_room(&self) -> Room {
         self.refresh_fullness();
         self.last_check().room.expect("the disk has just been checked")
@@ -516,7 +522,8 @@ mod tests {
         let mut random = fastrand::Rng::with_seed(1);
         for _ in 0..1000 {
             let mut shares = ReserveShares::of(random.u64(..4 << 30), 0, 10, 64 << 20);
-            // The reserve may never have been complete.
+            // Start with a random amount of space, because the disk may never have had room for the
+            // full reserve.
             let mut spare = random.u64(shares.manifest..=shares.total());
             let kept = shares.kept_for_compaction(spare);
             for _ in 0..50 {

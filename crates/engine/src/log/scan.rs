@@ -112,9 +112,11 @@ impl<'a> Scanner<'a> {
         }
     }
 
-    /// Restricts searches to sequence numbers above `last`, and no further above `newest` than the
-    /// remaining space has room for records. Otherwise, a value full of integers could resemble
-    /// many record headers.
+    /// Limits the search for the next valid record to plausible sequence numbers, because a value
+    /// full of integers could otherwise resemble many record headers.
+    ///
+    /// A plausible number is greater than `last`, and exceeds `newest` by no more than the number
+    /// of records that fit in the remaining space.
     pub fn expect_sequences_after(&mut self, last: Sequence, newest: Sequence) {
         let most = (self.end - self.offset) / record::HEADER_LENGTH as u64;
         self.plausible = Some(last.next()..=Sequence(last.max(newest).0 + most + 1));

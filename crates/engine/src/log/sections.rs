@@ -44,8 +44,9 @@ const STEP: u64 = 1 << 20;
 const STEPS: usize = 128;
 
 /// A run of adjacent records in one section, packed as a 16-bit section, a 24-bit offset and a
-/// 24-bit length. Offset and length are in units of [`ALIGNMENT`]. The length saturates, but then
-/// still extends past the start of any record.
+/// 24-bit length. Offset and length are in units of [`ALIGNMENT`]. A length that does not fit is
+/// capped, which is harmless because the maximum still covers every offset at which a record can
+/// start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Run(u64);
 

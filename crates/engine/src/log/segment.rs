@@ -81,10 +81,11 @@ pub struct Segment {
     newest_tombstone: AtomicU64,
     expiring: AtomicU64,
     entries: AtomicU64,
-    /// Number of holds on values in this segment. A value is held, and must not move, while a
-    /// record that refers to it is not yet in the index or may be reread by a replicated log.
+    /// Number of active guards that keep compaction from moving values in this segment. A value
+    /// must stay in place while a record that refers to it is not yet indexed, or may be read again
+    /// by a replicated log.
     held_values: AtomicU64,
-    /// Total number of holds placed on this segment's values since the store was opened.
+    /// Total number of calls to `hold_value` on this segment since the store was opened.
     holds: AtomicU64,
     /// Number of values currently borrowed from the mapping. See [`pinned`](crate::log::pinned).
     pins: AtomicU64,
@@ -291,8 +292,8 @@ impl Segment {
         assert!(before > 0, "a value is released once");
     }
 
-    /// Returns how many holds have been placed on values since the store was opened. While the
-    /// count is unchanged, no new record refers to this segment.
+    /// Returns how many times `hold_value` has been called since the store was opened. While the
+    /// count is unchanged, no new record refers to a value in this segment.
     pub fn total_holds(&self) -> u64 {
         self.holds.load(Ordering::SeqCst)
     }
@@ -336,8 +337,8 @@ impl Segment {
         !self.is_referenced.swap(true, Ordering::AcqRel)
     }
 
-    /// Returns whether an ongoing rewrite has reached `offset`, in which case the index entries of
-    /// records up to there must not be displaced.
+    /// Returns whether an ongoing compaction of this segment has reached `offset`. If so, a write
+    /// must not replace that record's index entry without reading the record.
     pub fn is_being_rewritten_at(&self, offset: u64) -> bool {
         offset < self.rewrite_end.load(Ordering::SeqCst)
     }

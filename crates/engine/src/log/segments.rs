@@ -368,9 +368,9 @@ impl Segments {
         let _ = self.disk.remove(&segment.path);
         let free = Arc::clone(&self.free);
         let slot = segment.slot;
-        // This deferred action may run on any thread, so it only queues the slot. Retiring the
-        // segment there would keep its memory alive until that same thread retires something else,
-        // which may never happen.
+        // Only queue the slot here, because this deferred action may run on any thread. If that
+        // thread retired the segment, the memory would not be freed until the same thread retired
+        // something else, which may never happen.
         defer(&pin(), move || free.lock().expect("no panic while held").left.push(slot));
     }
 

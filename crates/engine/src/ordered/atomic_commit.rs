@@ -19,21 +19,23 @@ use super::view::Root;
 use crate::index::VisibilityGate;
 use crate::reclaim::pin;
 
-/// The previous root, which readers keep using until the commit's gate opens.
+/// The previous root of the tree, which readers keep using until a commit across several indexes
+/// becomes visible.
 pub struct HeldRoot {
     gate: VisibilityGate,
     root: Root,
 }
 
 impl HeldRoot {
-    /// Returns the previous root while the gate is closed, or `None` once it has opened.
+    /// Returns the previous root of the tree while the commit is still hidden from readers, or
+    /// `None` once it is visible.
     pub fn root(&self) -> Option<Root> {
         (!self.gate.is_open()).then_some(self.root)
     }
 }
 
-/// A published batch that stays invisible until its gate opens. Drop it only after opening the
-/// gate.
+/// A committed batch that stays hidden from readers until its `VisibilityGate` is opened. It must
+/// not be dropped before then.
 pub struct GatedBatch<'t>(Batch<'t>);
 
 impl<'t> Batch<'t> {

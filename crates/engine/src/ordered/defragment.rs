@@ -43,8 +43,8 @@ pub struct DefragmentationState {
     /// The published version after the previous step, used to detect whether another batch has
     /// modified the tree since.
     published: Option<Version>,
-    /// The maximum number of free units at which another run may start. Exceeding it means that the
-    /// previous run freed no chunk, so another would be futile. Reset to `None` when another batch
+    /// Defragmentation does not run again while the tree has more free allocation units than this,
+    /// because that means that the previous run released no chunk. Reset to `None` when a write
     /// modifies the tree.
     limit: Option<u64>,
 }

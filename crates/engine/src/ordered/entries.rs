@@ -27,15 +27,16 @@ use super::sync::AtomicU64;
 use super::sync::Ordering::Relaxed;
 use crate::ids::Location;
 
-/// The number of entries with the same tag at which they are moved to their own leaf, where a
-/// longer prefix can distinguish them.
+/// When this many entries share a tag (the three key bytes after the leaf's prefix), they are moved
+/// to their own leaf, where a longer prefix can distinguish them.
 pub const MANY_TIES: usize = 16;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LeafEntries {
     pub prefix: Vec<u8>,
     pub words: Vec<u64>,
-    /// One `EntryHead` per entry, or empty if the leaf stores no heads.
+    /// The leading key bytes and element count of each entry, or empty if the leaf does not store
+    /// them.
     pub heads: Vec<EntryHead>,
 }
 
@@ -125,9 +126,9 @@ impl LeafEntries {
         (MANY_TIES..=self.len()).any(|end| self.is_tie(end - MANY_TIES, end - 1))
     }
 
-    /// Returns whether the prefix should be lengthened. This triggers before tags actually collide,
-    /// while there are fewer keys to read: for uniformly distributed keys, when one in 64 would
-    /// collide.
+    /// Returns whether the leaf's common prefix should be lengthened to tell its keys apart better.
+    /// This triggers early, while few keys have to be read from the log: for uniformly distributed
+    /// keys, when one tag in 64 would collide.
     fn is_coarse(&self) -> bool {
         let first = self.words[0];
         let last = self.words[self.len() - 1];

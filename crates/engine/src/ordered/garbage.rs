@@ -122,8 +122,8 @@ impl Snapshots {
         std::mem::take(&mut all.released)
     }
 
-    /// Hands a retired block, created in version `born`, to a snapshot that contains it. Returns
-    /// `false` if no snapshot does.
+    /// Transfers a retired block to a snapshot that still uses it, so that it is not freed yet.
+    /// `born` is the tree version that created the block. Returns `false` if no snapshot uses it.
     fn keep(&self, retired: RetiredBlock, born: Version) -> bool {
         let mut all = self.lock();
         let versions = born..retired.version;

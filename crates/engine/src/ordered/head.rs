@@ -76,8 +76,8 @@ impl From<Location> for Target {
 pub struct EntryHead(pub [u64; HEAD_WORDS]);
 
 impl EntryHead {
-    /// The placeholder for an entry that was inserted before its leaf began storing heads. Such an
-    /// entry never points to a block of elements.
+    /// The placeholder for an entry that was inserted before its leaf began storing leading key
+    /// bytes and element counts. Such an entry never points to a block of elements.
     pub const UNKNOWN: EntryHead = EntryHead([0; HEAD_WORDS]);
 
     #[inline]
@@ -137,8 +137,8 @@ impl EntryHead {
         self.length().and(other.length()).map(|_| start(self).cmp(&start(other)))
     }
 
-    /// Compares two keys by their heads. Returns `None` if the full keys must be read from the log
-    /// to determine the order.
+    /// Compares two keys using only their leading bytes that are held in memory. Returns `None` if
+    /// the full keys must be read from the log to determine the order.
     #[inline]
     pub fn compare(self, other: EntryHead) -> Option<Ordering> {
         self.compare_key_prefix(other).filter(|order| order.is_ne() || self.has_whole_key())

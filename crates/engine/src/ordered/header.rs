@@ -17,7 +17,8 @@ use super::sync::Ordering::Relaxed;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Version(pub u64);
 
-/// A flag in a leaf's count field, set if the leaf stores a [head](super::head) for each entry.
+/// A flag in a leaf's count field, set if the leaf stores each entry's leading key bytes and
+/// element count (its [head](super::head)).
 pub const WITH_HEADS: u8 = 0x80;
 
 /// The metadata stored in the first word of a block.

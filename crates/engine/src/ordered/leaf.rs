@@ -32,8 +32,9 @@ use crate::ids::Location;
 
 /// Maximum number of entries in a leaf.
 pub const CAPACITY: usize = if cfg!(loom) { 4 } else { 64 };
-/// Maximum number of entries in a leaf that stores heads. The limit is lower because such entries
-/// are four times as large, and every change copies the leaf.
+/// Maximum number of entries in a leaf that also stores each entry's leading key bytes and element
+/// count. The limit is lower because such entries are four times as large, and every change copies
+/// the leaf.
 pub const CAPACITY_WITH_HEADS: usize = CAPACITY / 2;
 /// Maximum length of a leaf's prefix in bytes. Keys with a longer common prefix can end up with
 /// equal tags.
@@ -79,7 +80,8 @@ pub struct Leaf<'a> {
     prefix_length: usize,
     prefix: &'a [AtomicU64],
     entries: &'a [AtomicU64],
-    /// One encoded `EntryHead` per entry, or empty if the leaf stores no heads.
+    /// The encoded leading key bytes and element count of each entry, or empty if the leaf does not
+    /// store them.
     heads: &'a [[AtomicU64; HEAD_WORDS]],
 }
 
@@ -239,7 +241,8 @@ impl<'a> Leaf<'a> {
         first..first + ties
     }
 
-    /// Returns the start index and length of the run of entries whose tags and heads match `key`.
+    /// Returns the start index and number of the entries that cannot be distinguished from `key`
+    /// without reading the log.
     #[inline]
     fn ties_with(&self, key: &[u8]) -> (usize, usize) {
         let tag = key_tag_at(key, self.prefix_length);

@@ -24,7 +24,8 @@ pub struct StoredLeaf {
     /// The packed entries. Each holds the 24 key bits that follow the prefix, and a 40-bit record
     /// location.
     pub entries: Vec<u64>,
-    /// One `EntryHead` per entry, or empty if the leaf stores no heads.
+    /// The leading key bytes and element count of each entry, or empty if the leaf does not store
+    /// them.
     pub heads: Vec<EntryHead>,
 }
 

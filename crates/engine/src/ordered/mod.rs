@@ -266,8 +266,8 @@ impl Batch<'_> {
         self.writer.suggested = way;
     }
 
-    /// Prefetches the leaf that `way` leads to into the CPU cache, in preparation for a later
-    /// change.
+    /// Prefetches the leaf at the end of the given search path into the CPU cache, in preparation
+    /// for a later change.
     #[inline]
     pub fn prefetch(&self, way: PathHint) {
         self.writer.view().prefetch(way);
@@ -350,8 +350,8 @@ impl Batch<'_> {
             let entry = leaf.and_then(|leaf| leaf.find(key, old).map(|at| (leaf, at)));
             entry.map(|(leaf, at)| leaf.set_location(at, new)).is_some()
         };
-        // Update the snapshots last. They may share the leaf with the current version, whose lookup
-        // would then no longer find `old`.
+        // Update the current version before the snapshots. If they share a leaf and a snapshot were
+        // updated first, the lookup in the current version would no longer find `old`.
         let is_found = relocate(writer.published.0) | changed.is_some_and(relocate);
         self.tree.snapshots.roots().into_iter().for_each(|root| _ = relocate(root));
         is_found

@@ -126,8 +126,8 @@ impl<'a> TreeView<'a> {
         searches.iter().map(end).collect()
     }
 
-    /// Prefetches the leaf that `way` leads to into the CPU cache. Does nothing if the path is
-    /// invalid.
+    /// Prefetches the leaf at the end of the given search path into the CPU cache. Does nothing if
+    /// the path is invalid.
     #[inline]
     pub(super) fn prefetch(&self, way: PathHint) {
         let Some(mut node) = self.root.top else { return };

@@ -284,7 +284,8 @@ struct Recovery<'a> {
     /// stored here, because that could take several times as much memory as the index.
     tombstones: BTreeMap<SegmentId, Vec<u32>>,
     overflow: IndexOverflow,
-    /// Memory used by the index entries displaced since the last verification, in bytes.
+    /// Bytes of memory used by index entries that replay has replaced without reading their
+    /// records, and that have not been verified yet.
     displaced_bytes: u64,
 }
 
@@ -420,8 +421,8 @@ impl Recovery<'_> {
     fn finish(mut self, conversion: Option<Vec<kvs1::Kvs1Log>>) -> Result<RecoveredStore> {
         let rest = self.replicated.take_remaining_committed();
         self.replay_entries(&rest)?;
-        // Verification may have to read the whole log, so if that exceeds memory, leave it to the
-        // maintenance thread after the store has opened.
+        // Verifying the replaced index entries may require reading the whole log. If the log does
+        // not fit in memory, leave that to the maintenance thread after the store has opened.
         let verifies_later = self.segments.memory.is_exceeded()
             && self.options.maintenance == crate::Maintenance::Background
             && repairs_files(self.options, self.on_corruption);

@@ -34,7 +34,7 @@ use crate::store::previous;
 /// Number of entries to apply before yielding to waiting writers.
 const APPLY_BATCH_SIZE: usize = 64;
 
-/// The effects of an entry that are about to be applied.
+/// The writes of a committed log entry that are about to be applied to the index.
 #[derive(Default)]
 struct PendingEffects {
     /// All keys, concatenated.
@@ -49,7 +49,7 @@ impl PendingEffects {
         self.changes.push((begin..self.keys.len(), change));
     }
 
-    /// Applies all of the effects, or none of them if an error occurs.
+    /// Applies all of the entry's writes to the index, or none of them if an error occurs.
     fn apply(mut self, contents: &StoreContents, replicas: &Replicas, guard: &Guard) -> Result<()> {
         let mut wanted = Vec::new();
         let mut found = Vec::new();

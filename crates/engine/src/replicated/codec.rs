@@ -128,13 +128,15 @@ pub struct ReplicaMetadata {
     pub config: Option<(EntryId, Vec<u8>)>,
     /// The sequence ranges of truncated records that may still be physically present in the log.
     pub dead: Vec<TruncatedRange>,
-    /// The Raft commitments made by earlier replicas of this shard on this node.
+    /// The latest vote and last log entry of this node's earlier replicas of the shard, which the
+    /// current replica must still honor.
     pub pledge: Option<PriorReplicaState>,
 }
 
 impl ReplicaMetadata {
-    /// Takes the commitments that a future replica must inherit when this one is removed. `last` is
-    /// this replica's last entry, and `until` is the last sequence number in the physical log.
+    /// Takes the vote and log position that a future replica of the shard must inherit when this
+    /// one is removed. `last` is this replica's last entry, and `until` is the last sequence number
+    /// in the physical log.
     pub fn take_state_for_successor(
         &mut self,
         last: Option<EntryId>,

@@ -222,8 +222,11 @@ impl EntryLocations {
         self.runs.push_back(run);
     }
 
-    /// Removes the first `count` entries. Calls `removed` once per affected run, with the number of
-    /// entries removed from it and a representative that has the same segment and header length.
+    /// Removes the first `count` entries.
+    ///
+    /// Entries are stored in runs that share a segment and header length. `removed` is called once
+    /// for each affected run, with one entry that represents the run and the number of entries
+    /// removed from it.
     pub fn remove_first(&mut self, mut count: usize, mut removed: impl FnMut(&EntryLocation, u64)) {
         while let Some(run) = self.runs.front_mut().filter(|_| count > 0) {
             let here = count.min(run.items.len() - run.removed);

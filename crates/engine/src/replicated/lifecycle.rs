@@ -24,7 +24,8 @@ impl LockedLogs<'_> {
         if self.tables.shards.get(&shard).is_some_and(|log| log.has_local_replica()) {
             return Ok(());
         }
-        // Carry over the truncated ranges and the Raft commitments of earlier replicas.
+        // Keep the truncated ranges, latest vote and last log entry of this node's earlier replicas
+        // of the shard.
         let gone = self.tables.shards.get(&shard).map(|log| log.state.clone()).unwrap_or_default();
         let state =
             ReplicaMetadata { dead: gone.dead, pledge: gone.pledge, ..ReplicaMetadata::default() };

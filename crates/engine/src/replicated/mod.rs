@@ -119,7 +119,8 @@ pub struct ReplicatedState {
     pub applied: Option<EntryId>,
     /// The newest applied configuration, and the id of its entry.
     pub config: Option<(EntryId, Vec<u8>)>,
-    /// The Raft commitments made by earlier replicas of this shard on this node.
+    /// The latest vote and last log entry of this node's earlier replicas of the shard, which the
+    /// current replica must still honor.
     pub pledge: Option<PriorReplicaState>,
 }
 

@@ -35,8 +35,8 @@ impl LockedLogs<'_> {
         self.write_states_and_effects(vec![(shard, state)], &WriteBatch::default())
     }
 
-    /// Atomically writes new shard states together with writes that belong to no entry. The writes
-    /// are visible in the index when this returns.
+    /// Atomically appends new shard states together with key writes that are not part of any
+    /// replicated log entry. The writes are visible in the index when this returns.
     pub(super) fn write_states_and_effects(
         &mut self,
         states: Vec<(ShardId, ReplicaMetadata)>,

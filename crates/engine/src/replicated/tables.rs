@@ -94,7 +94,7 @@ pub struct ReplicaTables {
     /// still recognized.
     pub shards: BTreeMap<ShardId, ShardLog>,
     pending: BTreeSet<PendingKey>,
-    /// The segment starting from which the log contains a state record for every shard.
+    /// The oldest segment that recovery must read in order to find a state record for every shard.
     pub states_from: Option<SegmentId>,
     /// The segment and end offset of the newest state record, if one has been written since the
     /// store was opened.

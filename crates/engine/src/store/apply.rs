@@ -234,8 +234,9 @@ impl StoreContents {
             && !self.metering.is_enabled()
             && let Some((segment, old)) =
                 blind::find_displaceable_record(&self.segments, keyspace, (change.hash, key), guard)
-            // Only displace an applied record, because after a restart the index may already point
-            // into the entries that are being reapplied.
+            // Replace the old record without reading it only if it has already been applied. After
+            // a restart, the index may point to records of the very entries that are being
+            // reapplied.
             && old.offset() < segment.applied_offset()
         {
             return Ok(Replaced::Unread(old));

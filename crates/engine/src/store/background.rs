@@ -43,8 +43,8 @@ const TOLERATED_IDLE: u64 = 20;
 /// Free memory that ordered indexes may retain under write load, as a percentage of their memory in
 /// use. It is higher than when idle because writes reuse the memory.
 const TOLERATED_BUSY: u64 = 50;
-/// Index entries that were replaced without reading their records are verified whenever the log has
-/// grown by its size divided by this number.
+/// Index entries that were replaced without reading their records are verified each time the log
+/// grows by `1 / UNVERIFIED_PART` of its size.
 const UNVERIFIED_PART: u64 = 8;
 /// How long the commit thread sleeps between iterations unless it is woken.
 const COMMIT_TICK: Duration = Duration::from_millis(50);
@@ -161,7 +161,8 @@ fn maintenance_loop(core: &StoreCore) {
 #[derive(Default)]
 struct MaintenanceState {
     appended: u64,
-    /// The value of `appended` when the displaced entries were last verified.
+    /// The total bytes appended to the log at the time when the index entries replaced by blind
+    /// writes were last verified.
     verified_at: Option<u64>,
     rounds: u32,
     idle_rounds: u32,

@@ -74,8 +74,8 @@ impl StoreCore {
         };
         // Leave out unsealed segments, which contain only writes made after the backup started.
         manifest.segments.retain(|segment| segment.state == SegmentState::Sealed);
-        // No client has seen a key expire in the backup, so its recorded expiry clock does not need
-        // to be set ahead.
+        // Record the exact time in the backup. A live store records a time slightly in the future
+        // so that expired keys stay expired, but no client has seen a key expire in the backup.
         manifest.clock = self.contents.segments.clock.current_state();
         let total: u64 = manifest.segments.iter().map(|segment| segment.synced).sum();
         let mut report = BackupReport::default();

@@ -334,22 +334,23 @@ impl WriteBatch {
 /// `KvStore::write_unsynced` and `KvStore::append` honor the declaration.
 #[cfg_attr(not(feature = "server"), doc(hidden))]
 impl WriteBatch {
-    /// Declares the claim on reserved disk space for the operations added next. The batch as a
-    /// whole gets the weakest claim of its parts.
+    /// Declares how much of the reserved disk space the next operations may use. The batch as a
+    /// whole gets the most restrictive of its declarations.
     #[inline]
     pub fn declare_space_claim(&mut self, claim: SpaceClaim) {
         let earlier = self.claim.filter(|_| !self.is_empty());
         self.set_claim(earlier.map_or(claim, |earlier| earlier.min(claim)));
     }
 
-    /// Sets the whole batch's claim on reserved disk space, overriding earlier declarations.
+    /// Sets how much of the reserved disk space the whole batch may use, overriding earlier
+    /// declarations.
     #[inline]
     pub fn set_claim(&mut self, claim: SpaceClaim) {
         self.claim = Some(claim.min(SpaceClaim::Remove));
     }
 
-    /// Returns the batch's claim on reserved disk space. A batch that only removes keys qualifies
-    /// without a declaration.
+    /// Returns how much of the reserved disk space the batch may use. A batch that only removes
+    /// keys may use the reserve without declaring it.
     pub fn claim(&self) -> SpaceClaim {
         let only_removes =
             self.operations.iter().all(|it| matches!(it.effect, StoredEffect::Remove));

@@ -68,8 +68,8 @@ impl KvStore {
     }
 
     fn cleared_sequences(&self) -> BTreeSet<(KeyspaceNumber, Sequence)> {
-        // Keyspaces are cleared under the appender lock, and the watcher is notified both before
-        // and after.
+        // Take the appender lock so that no keyspace is being cleared. A clear holds this lock and
+        // notifies the watcher both before and after it removes the keys.
         let _appender = self.core().log_end.lock();
         self.contents()
             .keyspaces
@@ -126,8 +126,9 @@ impl Bookmark {
         })
     }
 
-    /// Returns the number of bytes that [`report_changes`](Bookmark::report_changes) would read, or
-    /// `None` if compaction may have erased all evidence of some change.
+    /// Returns the number of log bytes that [`report_changes`](Bookmark::report_changes) would
+    /// read. Returns `None` if the bookmark is too old, because compaction may have removed the
+    /// only record of a later change.
     pub fn bytes_to_catch_up(&self, store: &KvStore) -> Option<u64> {
         let segments = store.contents().segments.all();
         let keeps_tombstones = |it: &Arc<Segment>| {

@@ -311,8 +311,9 @@ impl StoreContents {
         segment: &Segment,
         part: Range<u64>,
     ) -> impl Iterator<Item = u64> {
-        // First verify the entries that were replaced without being read. One with a corrupt value
-        // usually proves to be stale, while one with a corrupt key stays live.
+        // First check the records whose index entries were replaced without being read. If only
+        // such a record's value is corrupt, it usually turns out to be stale. If its key is
+        // corrupt, it must still be treated as live.
         let _ = blind::verify_segment(&self.segments, &self.keyspaces, segment);
         let slot = segment.slot;
         let places = self.all_locations().filter(move |place| place.slot() == slot);

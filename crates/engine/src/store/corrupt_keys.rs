@@ -314,13 +314,13 @@ impl Examination<'_> {
         self.diagnoses[number] = hidden.diagnosis();
     }
 
-    /// Handles a corrupt record whose index entry was replaced without being read. The replacing
-    /// key has the same hash bits, so the record is treated as a stale version of it.
+    /// Handles a corrupt record whose index entry was replaced by a write of the key `by`. Because
+    /// the hashes match, the record is treated as a stale version of that key.
     fn meet_displaced(&mut self, at: Location, by: &[u8]) {
         let Some((_, segment)) = self.open.remove(&at) else { return };
         segment.corrupt.set_key(at.offset(), by);
-        // Verification fails if it meets other corrupt records, but it registers them, so the error
-        // can be ignored.
+        // Ignore errors. Verification fails if it encounters other corrupt records, but those are
+        // recorded for later repair.
         let _ = blind::verify_segment(&self.contents.segments, &self.contents.keyspaces, &segment);
     }
 

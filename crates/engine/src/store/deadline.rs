@@ -199,9 +199,9 @@ impl BatchWriter {
                 ValuePointer { segment: segment.id, offset, length, sequence: known.sequence };
             (segment, place)
         };
-        // Rewrite a value that is in an old segment. Each log entry holds the value until it is
-        // purged, so repeated expiry changes could otherwise prevent that segment from ever being
-        // compacted.
+        // If the value is in an old segment, write it again instead of pointing to it. Every
+        // replicated log entry that points to a value pins its segment until the entry is purged,
+        // so repeated expiry changes could block compaction forever.
         if self.replicas.in_use() && !owner.has_retained_log_entries() {
             return None;
         }
@@ -212,8 +212,8 @@ impl BatchWriter {
         if !is_synced_before || !owner.has_value(guard, place.offset, value) {
             return None;
         }
-        // If the index still has this location, compaction has not moved the record, and will see
-        // that the value is held.
+        // Check under the index lock that the record is still at this location. If it is,
+        // compaction has not moved the value yet and will see that it must stay in place.
         let index = self.contents.keyspace(operation.keyspace, guard).ok()?.index.lock();
         index
             .contains(hash, operation.key, location)
@@ -384,8 +384,9 @@ impl StoreContents {
 }
 
 impl DeadlineRecordInfo {
-    /// Makes this record durable before its value is merged with it. Otherwise a power failure
-    /// could lose this record and earlier writes while preserving its effect in the merged copy.
+    /// Syncs this `Deadline` record before compaction merges its expiry time into a copy of the
+    /// value. Otherwise, a power failure could preserve the new expiry time while losing writes
+    /// that preceded it.
     pub fn sync(&self, contents: &StoreContents, syncer: &Syncer) -> Result<()> {
         let guard = pin();
         let segment = contents.segment(self.location, &guard);

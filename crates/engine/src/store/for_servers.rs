@@ -284,8 +284,8 @@ impl KvStore {
         let segments = &core.contents.segments;
         if core.options.maintenance == Maintenance::Background {
             return match segments.reserve.fullness() {
-                // The reserve may only be lent to compaction, so updates should wait instead of
-                // failing.
+                // A running compaction may be using the reserved space only temporarily, so make
+                // updates wait instead of rejecting them.
                 DiskFullness::Exhausted if core.compactor.is_running() => DiskFullness::Backlogged,
                 fullness => fullness,
             };
@@ -298,8 +298,8 @@ impl KvStore {
         segments.reserve.fullness().min(DiskFullness::Exhausted)
     }
 
-    /// Returns how many reserved bytes a write with the given claim could use if the disk had no
-    /// free space.
+    /// Returns how many reserved bytes the given kind of write could use if the disk had no free
+    /// space.
     pub fn available_reserved_bytes(&self, claim: SpaceClaim) -> u64 {
         self.contents().segments.reserve.available_reserved_bytes(claim)
     }
@@ -309,9 +309,10 @@ impl KvStore {
         self.contents().segments.reserve.recent_room()
     }
 
-    /// Asks compaction to make room for a write of `bytes`, without waiting for it. The store is
-    /// [`DiskFullness::Backlogged`] until the write fits, for two seconds at most. This has no
-    /// effect if there is too little garbage, or no maintenance thread.
+    /// Asks compaction to free enough disk space for a write of `bytes`, and returns immediately.
+    ///
+    /// The store reports [`DiskFullness::Backlogged`] until the write fits, for at most two
+    /// seconds. The call has no effect if there is too little garbage or no maintenance thread.
     pub fn request_room(&self, claim: SpaceClaim, bytes: u64) {
         if self.core().options.maintenance == Maintenance::Background {
             self.contents().segments.reserve.request(claim, bytes);
@@ -319,9 +320,9 @@ impl KvStore {
         }
     }
 
-    /// [Requests room](KvStore::request_room), blocks until the request has ended, and returns
-    /// whether the write fits. The caller must not hold a reader, because compaction waits for
-    /// readers.
+    /// [Asks compaction to free disk space](KvStore::request_room) for a write of `bytes`, blocks
+    /// until it succeeds or gives up, and returns whether the write fits. The caller must not hold
+    /// a `Reader`, because compaction waits for readers.
     pub fn await_room(&self, claim: SpaceClaim, bytes: u64) -> bool {
         if self.core().options.maintenance == Maintenance::Background {
             self.core().compactor.await_room(claim, bytes);

@@ -118,8 +118,8 @@ impl Committer {
         let appender = self.log_end.lock();
         self.contents.check_open()?;
         self.contents.segments.fence.check_syncs()?;
-        // A leader steps down only after all batches are applied, so without one there is nothing
-        // to wait for.
+        // The thread leading a group commit keeps that role until all batches are applied. If there
+        // is no such thread, there is nothing to wait for.
         if !appender.has_leader {
             return Ok(());
         }

@@ -52,7 +52,8 @@ pub enum LogOperation {
         /// The position of the record that held the value when this record was written.
         value: Position,
     },
-    /// The header of an entry of a replicated log. The other records of the batch are its effects.
+    /// The header of a replicated log entry. The remaining records of the batch are the entry's
+    /// writes.
     Entry {
         /// The shard whose log contains the entry.
         shard: ShardId,

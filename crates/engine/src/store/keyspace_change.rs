@@ -200,8 +200,9 @@ impl KeyspaceChange<'_> {
     fn empty(&mut self, keyspace: &KeyspaceState, last: Sequence) {
         self.appender.in_flight.clear(keyspace.number);
         let guard = pin();
-        // Notify the watcher twice: before clearing, so that no snapshot gets ahead of it, and
-        // afterwards, because it may have read old keys in between.
+        // Notify the watcher both before and after clearing. The first call ensures that no
+        // snapshot sees the cleared keyspace before the watcher knows of it. The second is needed
+        // because the watcher may have read old keys in between.
         self.contents.watching.notify_keyspace_cleared(keyspace.number);
         let removed = keyspace.clear(last, &self.contents.segments, &guard);
         self.contents.metering.clear(keyspace.number);

@@ -41,7 +41,7 @@ pub struct CurrentRecord<'a> {
     pub version: Sequence,
     /// When the record expires.
     pub expires_at: Option<UnixMillis>,
-    /// The in-memory mark that the index keeps for the key.
+    /// The key's mark, a small application-defined number that the index keeps in memory.
     pub mark: u8,
 }
 

@@ -37,8 +37,8 @@ pub trait RecordMeter: Debug + Send + Sync {
     /// Returns whether the records of `keyspace` should be reported to this meter.
     fn covers(&self, keyspace: KeyspaceNumber) -> bool;
 
-    /// Returns the maximum length of a value with this tag for which [`weigh`](RecordMeter::weigh)
-    /// needs the value's contents.
+    /// Returns the length limit for passing values with this tag to [`weigh`](RecordMeter::weigh).
+    /// The contents of longer values are not needed.
     fn longest_needed(&self, tag: ValueTag) -> usize;
 
     /// Computes a record's contribution to the totals. Must always return the same result for the

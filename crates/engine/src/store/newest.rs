@@ -137,8 +137,9 @@ impl BatchWriter {
         self.write_conditionally_in_turn(&mut None, decide)
     }
 
-    /// Works like [`write_conditionally`](BatchWriter::write_conditionally) for a caller that may
-    /// hold exclusive write access in `turn`. That access is released if the write proceeds.
+    /// Writes like [`write_conditionally`](BatchWriter::write_conditionally), for a caller that may
+    /// have blocked all other writers. `turn` holds that exclusive access, which is released if the
+    /// write proceeds.
     pub fn write_conditionally_in_turn<'o, W: AsRef<[Operation<'o>]>, D>(
         &self,
         turn: &mut Option<ExclusiveTurn<'_>>,
@@ -161,8 +162,9 @@ impl BatchWriter {
             .compactor
             .retry_if_disk_full(|| claim.get(), || self.try_write_conditionally(&decide))?;
         if matches!(decided, WriteDecision::Write(_)) {
-            // Apply backpressure after the write, because only the decision reveals whether it is a
-            // removal, which is exempt.
+            // Apply backpressure after the write rather than before it. Removals are exempt from
+            // backpressure, and whether this write is a removal is only known once it has been
+            // decided.
             self.compactor.await_credit(|| claim.get());
         }
         Ok(decided)

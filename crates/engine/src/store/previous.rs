@@ -52,8 +52,8 @@ pub fn displaceable_record<'g>(
     (keyspace, hash, key): LookupKey<'_>,
 ) -> Option<(&'g Segment, Location)> {
     let segments = &*contents.segments;
-    // With known corruption, always read the old record, so that checking a replicated entry
-    // detects anything that could make applying it fail.
+    // If the store has corrupt records, always read the old record. The check before a replicated
+    // entry is proposed then detects any error that applying the entry would hit.
     let may_fail_to_apply = || replicas.in_use() && contents.hides_keys.load(Ordering::Acquire);
     let is_allowed = segments.memory.is_exceeded()
         && !contents.keyspaces.backlog.is_full(segments)

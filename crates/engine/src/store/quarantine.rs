@@ -60,8 +60,8 @@ impl StoreCore {
         }
         drop(appender);
         self.syncer.seal_full_segments()?;
-        // If there is no space to write new states, the ones in this segment remain needed and it
-        // cannot be quarantined yet.
+        // Ignore errors. If there is no space to write new replica states, the state records in
+        // this segment are still needed, so the segment cannot be quarantined yet.
         let _ = self.save_replica_states();
         let needed = self.replicas.last_entries_in_segment(segment.id);
         if !needed.is_empty() {

@@ -241,9 +241,11 @@ impl Keyspace {
     }
 }
 
-/// Returns the locations of the next `count` entries starting at `position`, plus any that share
-/// the last entry's tag, and the position at which to resume (`None` at the end). Displaced entries
-/// in that range are also added to `displaced`.
+/// Returns the record locations of the next `count` entries starting at `position`, and the
+/// position at which to resume (`None` at the end).
+///
+/// Further entries with the same hash tag as the last one are included. Entries that writes have
+/// replaced without reading their records are also added to `displaced`.
 fn locations_from(
     index: &Index,
     position: ScanPosition,

@@ -254,8 +254,9 @@ impl SegmentScan<'_> {
                 shown => shown.map(drop),
             };
         }
-        // Do the extra read only for fresh copies. After a snapshot is installed, nearly all old
-        // records are stale, and a read for each would take minutes.
+        // Look up the key's current record only if compaction has just written this copy. After a
+        // snapshot is installed, nearly all old records are stale, and an extra read for each would
+        // take minutes.
         if is_new_copy {
             // If the index still points to the original of this copy, compaction is about to update
             // it. Read errors are ignored because they are reported at the other record's location.

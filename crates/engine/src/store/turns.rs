@@ -42,8 +42,9 @@ thread_local! {
 /// write access.
 #[derive(Debug, Default)]
 pub struct WriteAdmission {
-    /// Whether a turn is active. It is set only once the turn's holder has woken up, so that
-    /// writers can proceed between consecutive turns.
+    /// Whether a transaction currently has exclusive write access. The flag is set only after that
+    /// transaction's thread wakes up, which lets ordinary writers run between two such
+    /// transactions.
     is_taken: AtomicBool,
     queue: Mutex<Queue>,
     ended: Condvar,
@@ -51,9 +52,11 @@ pub struct WriteAdmission {
 
 #[derive(Debug, Default)]
 struct Queue {
-    /// The ticket number of the current turn, or of the next one if the queue is empty.
+    /// Requests for exclusive write access are numbered consecutively. This is the number of the
+    /// request at the head of the queue, or of the next request if the queue is empty.
     first: u64,
-    /// The time limits of the current turn and of those queued after it.
+    /// The time limit of each request for exclusive write access, in queue order, starting with the
+    /// current holder.
     limits: VecDeque<Duration>,
 }
 

@@ -33,8 +33,9 @@ pub struct AppendedBatch {
     /// The segment removal counter at the time the keys were looked up, used to detect stale
     /// locations.
     retirements: u64,
-    /// Holds on the existing values that the batch's records point to. They are deliberately leaked
-    /// if the batch is never applied, because recovery will apply it.
+    /// Guards that keep the existing values referenced by this batch from being moved. If the batch
+    /// is never applied, the guards are leaked on purpose, because recovery will still need those
+    /// values.
     values: ManuallyDrop<ReusedValues>,
 }
 
@@ -82,8 +83,8 @@ impl BatchWriter {
         let changes = &appended.changes;
         assert_eq!(changes.len(), batch.len(), "a batch is applied with its own append");
         let guard = pin();
-        // The thread has not stayed pinned since the keys were looked up, so their old locations
-        // are valid only if no segment has been removed since then.
+        // Segments may have been removed since the keys were looked up, because no epoch guard was
+        // held in between. The saved record locations are valid only if that has not happened.
         let valid = self.contents.segments.retirement_count() == appended.retirements;
         let strip = |change: &Change| Change { old: change.old.filter(|_| valid), ..*change };
         let keys = batch.operations().map(|operation| operation.key);

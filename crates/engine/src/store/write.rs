@@ -74,8 +74,8 @@ pub(super) struct BatchLookup {
 }
 
 impl BatchWriter {
-    /// Waits for any transaction's exclusive [turn](super::turns) to end and then runs `write`,
-    /// retrying after freeing disk space if necessary.
+    /// Runs `write` once no transaction has [exclusive write access](super::turns). If the disk is
+    /// full, frees space and retries.
     pub(super) fn run_when_admitted<T>(
         &self,
         claim: impl FnOnce() -> SpaceClaim,
@@ -192,9 +192,10 @@ impl BatchWriter {
         }
     }
 
-    /// Returns whether writes are applied only after they have been synced. In a replicated store,
-    /// direct writes are rare and are applied immediately, so only log entries can be missing from
-    /// the index.
+    /// Returns whether writes are applied to the index only after they have been synced.
+    ///
+    /// A replicated store applies its rare unreplicated writes immediately. This ensures that only
+    /// replicated log entries can be in the log without being in the index.
     fn applies_after_sync(&self) -> bool {
         self.durability == Durability::Always && !self.replicas.in_use()
     }
@@ -404,9 +405,10 @@ impl BatchWriter {
         last
     }
 
-    /// Returns whether this is a small batch that removes a value that may be too large for
-    /// compaction to move. Compaction may be unable to free anything until that value is gone, so
-    /// the batch may use the disk space reserved for compaction.
+    /// Returns whether the batch may use the disk space reserved for compaction.
+    ///
+    /// This is allowed for a small batch that removes a very large value. If compaction has no room
+    /// to move that value, it may be unable to free any space until the value is removed.
     fn unblocks_compaction(&self, operations: &[Operation<'_>], seen: &BatchLookup) -> bool {
         const MAX_OPERATIONS: usize = 16;
         let reserve = &self.contents.segments.reserve;
@@ -463,8 +465,8 @@ impl BatchWriter {
             Err(error) => return Err((error, completion)),
         };
         let keys = operations.iter().map(|operation| Box::from(operation.key));
-        // Forget the old locations. The thread does not stay pinned until these changes are
-        // applied, so the locations could become invalid.
+        // Discard the locations of the records being replaced. The epoch guard is released before
+        // these changes are applied, so the locations could be stale by then.
         let changes = appender.changes.iter().map(|change| Change { old: None, ..*change });
         let changes: Vec<(Box<[u8]>, Change)> = keys.zip(changes).collect();
         for (key, change) in &changes {

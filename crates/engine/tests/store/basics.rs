@@ -144,8 +144,8 @@ fn submitted_batches_complete_in_order() {
     assert_eq!(store.len(), 101);
 }
 
-/// Completion callbacks run on a thread that other writers depend on, so it must survive a panic in
-/// one.
+/// A panic in a completion callback must not kill the thread that runs it, because other writers
+/// depend on that thread.
 #[test]
 fn a_panic_in_a_callback_does_not_stop_other_writes() {
     let directory = tempfile::tempdir().unwrap();

@@ -70,8 +70,8 @@ impl Progress {
         Progress { is_removed_at_times: !number.is_multiple_of(3), started, done }
     }
 
-    /// Asserts that `found` is a valid result for a read that started when `done` was at least
-    /// `before`.
+    /// Asserts that `found` is a valid result for a read that began after write number `before` had
+    /// been acknowledged.
     fn check(&self, key: &str, before: u64, found: Option<u64>) {
         let after = self.started.load(Ordering::SeqCst);
         match found {
@@ -297,8 +297,8 @@ fn only_one_takes_a_key_that_is_absent() {
                 let key = &key;
                 scope.spawn(move || {
                     let outcome = store.set_with(key, thread.to_string(), once).unwrap();
-                    // A writer that is declined must be able to read the winner's value, which is
-                    // durable and applied by then.
+                    // A writer whose condition failed must be able to read the value of the write
+                    // that beat it, which is durable and applied by now.
                     let seen = store.get(key).unwrap().expect("somebody has won");
                     outcomes.lock().unwrap().push((thread, outcome, seen));
                 });

@@ -452,8 +452,8 @@ fn when_the_sync_fails_no_batch_of_its_group_is_acknowledged_or_refused() {
         give_time();
         bench.gate().set(false);
         assert!(written.join().unwrap().unwrap_err().is_outcome_unknown());
-        // The declined write appends nothing, so the test cannot wait for it to start. If it starts
-        // late, it finds the store already fenced.
+        // A write whose condition fails appends nothing, so the test cannot tell when it has
+        // started. If it starts late, the store is already rejecting all writes.
         let error = refused.join().unwrap().unwrap_err();
         assert!(matches!(error, Error::OutcomeUnknown { .. } | Error::Fenced { .. }), "{error}");
         assert!(other.join().unwrap().unwrap_err().is_outcome_unknown());

@@ -214,8 +214,8 @@ fn a_batch_for_a_keyspace_of_another_store_is_refused() {
     assert!(one.is_empty() && mine.is_empty());
     other.write(&batch).unwrap();
     assert_eq!((other.len(), theirs.len()), (1, 1));
-    // Conditions count too, so a batch that uses keyspaces of both stores is rejected by each of
-    // them.
+    // A batch that refers to keyspaces of two stores is rejected by both, even if one keyspace
+    // appears only in a condition.
     batch.clear();
     batch.in_keyspace(&theirs).require("b", Expected::Present).in_keyspace(&mine).set("c", "3");
     assert!(matches!(one.write(&batch), Err(Error::OtherStore)));

@@ -219,8 +219,8 @@ fn kill_again_and_again(durability: Durability, names: [&str; 2], rounds: u64) {
         check(&keyspace, &acknowledged);
         let report = store.verify(|_| {}).unwrap();
         assert!(report.is_intact(), "round {round}: {report:?}");
-        // Compact only in every other round, so that in the others the next child compacts what the
-        // killed one left.
+        // Compact only in even rounds. In odd rounds, the next child process has to compact the
+        // data left by the killed one.
         if round % 2 == 0 {
             store.compact().unwrap();
             check(&keyspace, &acknowledged);

@@ -66,8 +66,8 @@ fn files(disk: &SimDisk, ending: &str) -> Vec<PathBuf> {
     paths.filter(|path| path.extension().is_some_and(|it| it == ending)).collect()
 }
 
-/// Asserts that a scan finds all `expected` keys, and that the counter `bytes` grows by less than
-/// the log size divided by `part`.
+/// Asserts that a scan finds all `expected` keys while reading less than `1 / part` of the log, as
+/// measured by the counter `bytes`.
 #[track_caller]
 fn assert_reads(store: &KvStore, expected: &Keys, bytes: impl Fn() -> u64, part: u64) {
     let before = bytes();

@@ -127,9 +127,9 @@ impl User {
         self.examine(spec, arguments, selected)
     }
 
-    /// Returns whether this user still has every permission for the command that `earlier` had. For
-    /// a transaction or script, all rules are compared, because it may run any command. Patterns
-    /// are compared textually.
+    /// Returns whether this user may still use the command in every way that `earlier` could.
+    /// Transactions and scripts can run any command, so for them all rules are compared. Patterns
+    /// are compared as text.
     pub fn retains_permissions_of(&self, earlier: &User, spec: &CommandSpec) -> bool {
         let runs_others = spec.is_script() || spec.special == SpecialCommand::Exec;
         let is_kept = |old: &Selector| {
@@ -158,8 +158,8 @@ impl User {
         };
         let candidates = || self.all_selectors().filter(is_candidate);
         let covers = |it: &Selector| it.allows_prefix(prefix, flags);
-        // A selector that allows only certain first arguments may not be the one that permitted
-        // this request, so in that case every candidate must cover the prefix.
+        // If a selector allows the command only with certain first arguments, we cannot tell which
+        // selector permitted the request. In that case, require all candidates to cover the prefix.
         let all_cover = || candidates().all(covers);
         candidates().any(|it| covers(it) && (it.allows_command(spec, None) || all_cover()))
     }
@@ -190,8 +190,8 @@ impl User {
     }
 
     fn permits_all_values(&self, selector: &Selector, spec: &CommandSpec, flags: KeyFlags) -> bool {
-        // Accept users that are granted the command by name and have no key patterns. Redis users
-        // for replicas, Sentinels and exporters are defined that way, as in
+        // Accept a user that has no key patterns but is granted this command by name. Accounts for
+        // replicas, Sentinels and exporters are commonly set up this way in Redis, for example with
         // `+psync +replconf +ping`.
         let is_dedicated = || {
             selector.grants_by_name(spec) && !self.all_selectors().any(Selector::has_key_patterns)

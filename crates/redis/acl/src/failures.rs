@@ -30,8 +30,8 @@ const FREE_FAILURES: u32 = 3;
 /// Initial delay of the error reply to a failed login. It doubles with each further failure.
 const MIN_DELAY: Duration = Duration::from_millis(10);
 const MAX_DELAY: Duration = Duration::from_secs(1);
-/// How long an address is paused after a new wrong guess. All other throttled addresses are paused
-/// for `PAUSE_OF_ALL`.
+/// How long logins from an address are suspended after it tries a new wrong password. Logins from
+/// all other throttled addresses are suspended for `PAUSE_OF_ALL`.
 const PAUSE: Duration = Duration::from_millis(100);
 const PAUSE_OF_ALL: Duration = Duration::from_millis(10);
 /// Time without a failed login after which an address's failures are forgotten.
@@ -133,7 +133,8 @@ impl Table {
             known.retain(|_, failures| failures.count >= FREE_FAILURES);
         }
         if known.len() >= MAX_ADDRESSES {
-            // With this many concurrent attackers, it does not matter which ones are forgotten.
+            // The table is full, so clear it. With this many attacking addresses, choosing which
+            // ones to evict would not help.
             known.clear();
         }
         let failures = known.entry(network).or_default();

@@ -109,8 +109,9 @@ impl AclStore {
     }
 
     /// Returns whether parsing the user's [ACL line](User::to_acl_line) reproduces the same user.
-    /// This can fail because a pattern that ends in `)` may close its selector early, and because
-    /// the settings cannot represent an empty name.
+    ///
+    /// There are two cases where it may not. A pattern ending in `)` can be mistaken for the end of
+    /// its selector, and an empty username cannot be written in the settings.
     pub fn user_round_trips(&self, user: &User) -> bool {
         let line = user.to_acl_line();
         let read = parse_line(&line, &UserSet::empty(), self.commands);

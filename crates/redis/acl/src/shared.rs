@@ -12,8 +12,8 @@ use super::password::PasswordDigest;
 use super::store::{AclStore, DEFAULT, UserSet};
 use super::user::{User, UserId, check_name, to_string_lossy};
 
-/// The cluster-wide and node-local definitions of one username. `None` means that the user does not
-/// exist in that layer.
+/// The cluster-wide and node-local definitions of one username. Either may be `None` if there is no
+/// such definition.
 #[derive(Clone, Debug)]
 pub(super) struct UserLayers {
     pub shared: Option<Arc<User>>,
@@ -115,9 +115,9 @@ impl AclStore {
         Ok(user)
     }
 
-    /// Atomically applies the cluster-wide users. `entries` must contain every name that the
-    /// cluster defines. Any other name falls back to the node's local user, unless `admitted` is
-    /// given and omits it.
+    /// Atomically replaces the cluster-wide users with `entries`, which must be complete. For names
+    /// not in `entries`, the node's local user applies. If `admitted` is given, only the local
+    /// users that it lists remain usable.
     pub fn set_cluster_users(
         &self,
         entries: BTreeMap<&[u8], SharedUserUpdate>,

@@ -295,7 +295,8 @@ fn default_user(commands: CommandList) -> User {
     user
 }
 
-/// The user of a connection, and the generation at which it was looked up.
+/// The user that a connection is logged in as, cached with a generation number to detect later ACL
+/// changes.
 #[derive(Clone, Debug)]
 pub struct Login {
     user: Arc<User>,

@@ -31,7 +31,7 @@ pub struct User {
     pub(super) starts_with_channels: bool,
     /// Whether the root selector allows everything, which is the fast path of permission checks.
     unrestricted: bool,
-    /// Whether every command that the user may run may open every key.
+    /// Whether the user's permitted commands can all access any key.
     opens_all_keys: bool,
 }
 

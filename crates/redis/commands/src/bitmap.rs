@@ -310,8 +310,8 @@ fn parse_steps(
     parse_within_max_length(cx, |longest| bitfield::parse(&words, longest, access))
 }
 
-/// Parses bit offsets against the maximum value length. An offset that only `max-value-length`
-/// forbids yields a limit error, because Redis has no such setting.
+/// Parses bit offsets and checks them against the maximum value length. If Redis would accept an
+/// offset but it exceeds our `max-value-length` setting, the error reports that limit.
 fn parse_within_max_length<T, E: std::fmt::Display>(
     cx: &Context<'_, '_>,
     parse: impl Fn(usize) -> Result<T, E>,

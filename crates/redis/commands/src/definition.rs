@@ -225,7 +225,7 @@ impl<H: Copy> Definition<H> {
         self
     }
 
-    /// Identifies the command for code besides its handler that has to interpret it.
+    /// Tags the command so that code outside its handler can recognize it.
     pub const fn special(mut self, special: SpecialCommand) -> Self {
         self.spec.special = special;
         self
@@ -237,7 +237,7 @@ impl<H: Copy> Definition<H> {
         self
     }
 
-    /// Declares that requests with certain arguments may take too long for a worker.
+    /// Sets a predicate that identifies requests that may be too slow to run on a worker thread.
     pub const fn may_take_long_if(mut self, is_long: fn(Args<'_>) -> bool) -> Self {
         self.spec.may_take_long_if = Some(is_long);
         self

@@ -66,8 +66,8 @@ impl<'g> WorkBudget<'g> {
         Ok(())
     }
 
-    /// Gives the budget's owner a chance to interrupt a long operation whose steps were charged in
-    /// advance.
+    /// Calls the budget's callback so that it can interrupt a long operation whose steps were
+    /// charged in advance.
     pub(crate) fn check_interrupt(&mut self) -> Result<(), JsonError> {
         self.request(BudgetRequest::Time)
     }

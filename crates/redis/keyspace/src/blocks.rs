@@ -78,8 +78,9 @@ impl CommittedElements<'_> {
         }
     }
 
-    /// Calls `read`, possibly more than once, on the committed records overlaid with `changed`.
-    /// Returns its result and the uncommitted batch, if any, that the result depends on.
+    /// Runs `read` on the committed records merged with the uncommitted changes in `changed`. The
+    /// closure may run more than once. Returns its result, plus the uncommitted batch that the
+    /// result depends on, if any.
     #[inline]
     pub fn read<T>(
         &self,
@@ -173,8 +174,8 @@ enum ElementLocation<'b> {
     Block(Record<'b>),
     /// The element does not exist, because the block that would contain it has been removed.
     Removed(IndexedRecord),
-    /// The element does not exist and falls into no block. The preceding record, if any, is a
-    /// single element or has an earlier key prefix.
+    /// The element does not exist, and no block covers its key. Holds the preceding record, if any,
+    /// which either stores a single element or has a smaller key prefix.
     Behind(Option<Record<'b>>),
 }
 

@@ -54,7 +54,8 @@ impl BookkeepingBatch {
         let mut state = data.write_queues.get(self.batch.queue_id).lock();
         let last = data.store.last_version();
         let was_alone = state.is_quiescent() && state.open_batch() == self.next;
-        // Another leader's writes would bypass the queue, so check the lease after reading `last`.
+        // Check that this node is still the leader after reading `last`. If another node had taken
+        // over, its writes would have reached the store without passing through this queue.
         if was_alone && data.prepare_write_if_leader(&mut state) && state.term() == self.term {
             let mut span = data.unchanged.lock();
             *span = if span.end == before.0 { span.start } else { before.0 }..last.0;

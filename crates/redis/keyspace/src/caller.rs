@@ -63,8 +63,8 @@ impl ClientFlags {
         self.is_at_forward_port.store(true, Ordering::Relaxed);
     }
 
-    /// Returns whether the client has connected to `forward-port`, on this node or on the follower
-    /// that passed it on.
+    /// Returns whether the client connected through `forward-port`, either on this node or on the
+    /// follower that forwards its requests.
     pub fn is_at_forward_port(&self) -> bool {
         self.is_at_forward_port.load(Ordering::Relaxed)
     }

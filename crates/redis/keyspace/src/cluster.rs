@@ -1,9 +1,11 @@
-//! The interface through which the keyspace asks about the cluster.
+//! The interface through which the keyspace layer queries cluster state.
 //!
-//! Work that the keyspace starts itself, such as eviction, may only write to the shards that this
-//! node leads, and commands such as `SCAN` cover only those shards. The server answers these
-//! questions by implementing [`Cluster`], so that this crate and the commands build without Raft
-//! and gRPC. Writes do not pass through this trait: they reach Raft through the write path's
+//! The keyspace layer needs to know which shards this node leads. Background work such as eviction
+//! may write only to those shards, and commands such as `SCAN` cover only those shards. The server
+//! provides this information by implementing [`Cluster`], which keeps Raft and gRPC out of the
+//! dependencies of this crate and of the commands.
+//!
+//! Writes do not use this trait. They reach Raft through the write path's
 //! [`Log`](aryavarth_write_path::Log).
 
 use std::time::Duration;
@@ -37,8 +39,8 @@ pub trait Cluster: Send + Sync {
     /// example because its lease has expired.
     fn is_hindered(&self, shard: ShardId) -> bool;
 
-    /// Returns whether this node leads `shard` and no majority of its replicas has ample disk
-    /// space.
+    /// Returns whether this node leads `shard` and fewer than a majority of the shard's replicas
+    /// have enough free disk space.
     fn is_short_of_space(&self, shard: ShardId) -> bool;
 
     /// Tries to stop this node from applying log entries of `shard`. Returns `None` if it has no

@@ -51,8 +51,8 @@ pub struct Data {
     pub(crate) eviction: Eviction,
     pub(crate) shutdown: Shutdown,
     pub(crate) host: Box<dyn Host>,
-    /// Number of announced changes to key locks. See
-    /// [`lock_change_count`](Data::lock_change_count).
+    /// A counter that is incremented whenever commands waiting for key locks should check again.
+    /// See [`lock_change_count`](Data::lock_change_count).
     lock_changes: AtomicU64,
     /// The change stream, or `None` if the store has no keyspace for it.
     changes: Option<Arc<ChangeStream>>,
@@ -264,8 +264,8 @@ impl Data {
         self.host.wake_workers();
     }
 
-    /// Rejects the commands that are waiting for the caller's lock on all keys of a queue, until
-    /// that lock is released.
+    /// Marks a queue as busy while the caller has all of its keys locked. Until the lock is
+    /// released, commands that need it fail instead of waiting.
     pub fn declare_busy(&self, queue_id: QueueId) {
         self.write_queues.get(queue_id).lock().locks().declare_busy();
         self.announce_lock_change();
@@ -343,9 +343,9 @@ impl Data {
         self.store.failure().is_some()
     }
 
-    /// Returns a counter that grows while the calling thread waits for a commit. The watchdog adds
-    /// it to the progress of that thread, because a wait for slow followers is not a stall of this
-    /// node.
+    /// Returns a counter that keeps increasing while the calling thread waits for a commit. The
+    /// watchdog counts this as progress, so that waiting for slow followers is not mistaken for a
+    /// stalled thread.
     pub fn commit_polls_of_this_thread() -> Arc<AtomicU64> {
         COMMIT_POLLS.with(Arc::clone)
     }

@@ -60,8 +60,8 @@ pub enum CommandError {
          replicas can be reached"
     )]
     NoLeader,
-    /// Contained work has panicked. The command may have made only some of its writes, so its
-    /// script or transaction is always rolled back.
+    /// A panic was caught while the command was running. The command may have made only some of its
+    /// writes, so the enclosing script or transaction is always rolled back.
     #[error(transparent)]
     Panicked(#[from] Panicked),
     /// A search has exceeded its timeout, on this node or on another one.
@@ -256,8 +256,8 @@ pub const LEADERSHIP_LOST: CommandError =
 pub const SCRIPT_NOT_RUN: CommandError =
     CommandError::retry("TRYAGAIN Earlier writes are not committed yet; the script has not run");
 
-/// The error sent before closing a connection whose command read a malformed value, which would
-/// have made the reply differ from its declared length.
+/// The error sent when a malformed stored value makes a reply differ from the length already
+/// declared in its header. The connection is then closed.
 pub const WRONG_LENGTH: CommandError =
     CommandError::text("ERR a stored value is malformed; the connection is closed");
 

@@ -24,7 +24,8 @@ pub trait Host: Send + Sync {
     /// Asks a worker to serve the clients that are blocked on recently written keys of this queue.
     fn serve_waiters(&self, queue_id: QueueId);
 
-    /// Returns whether eviction is suspended because the server is loading data or replicating. A
-    /// later replayed command would recreate only part of an evicted key.
+    /// Returns whether eviction is suspended because the server is loading data or replicating. If
+    /// a key were evicted then, a later replayed command could recreate it with only part of its
+    /// contents.
     fn suspends_eviction(&self) -> bool;
 }

@@ -62,9 +62,9 @@ impl ClientMemory {
         self.demand.swap(0, Ordering::Relaxed) as u64
     }
 
-    /// Asks the budget for `bytes` for one request, whose buffer may already be part of the total.
-    /// Returns whether they exceed the default limit now, but the server may still make room for
-    /// them.
+    /// Requests `bytes` of client memory for one request, whose `buffer` may already be counted in
+    /// the total. Returns `true` if the memory is not available now but the server may be able to
+    /// free enough.
     pub(crate) fn request_memory(&self, buffer: usize, bytes: usize) -> bool {
         let total = self.total_bytes().max(buffer).saturating_add(bytes);
         self.record_demand(total);
@@ -317,8 +317,8 @@ impl MeteredMemory<'_> {
 }
 
 /// Returns the memory limit in bytes for one value, command or transaction read from a file or a
-/// replication source. Client limits do not apply to these, and the server needs room for at least
-/// two more copies.
+/// replication source. Such input is exempt from client limits. This limit leaves room for at least
+/// two more copies of it.
 pub fn memory_for_input(usable: u64) -> u64 {
     usable / 3
 }

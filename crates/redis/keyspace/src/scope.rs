@@ -168,8 +168,8 @@ impl KeyScope {
     /// Returns the exact number of keys in a keyspace if this scope covers the whole store, or
     /// `None` if a scan is needed.
     ///
-    /// After blind writes, this blocks on the disk, because the store has to verify whether those
-    /// writes added keys or replaced them.
+    /// This may block on the disk. Some writes skip reading the record they overwrite, and the
+    /// store must first check whether they added or replaced a key.
     ///
     /// # Errors
     /// Fails if the store cannot be read.
@@ -183,8 +183,8 @@ impl KeyScope {
         }
         let own_before = self.reserved_key_count(keyspace)?;
         let records = keyspace.len();
-        // A node adds keys of its own in the background. If it has just done so, it is unknown
-        // whether `records` includes them, and only a scan gives the right number.
+        // The node writes reserved keys in the background. If their number has just changed, we
+        // cannot tell whether `records` includes the new ones, and must fall back to a scan.
         let is_stable = self.reserved_key_count(keyspace)? == own_before;
         Ok(is_stable.then(|| records.saturating_sub(own_before)))
     }

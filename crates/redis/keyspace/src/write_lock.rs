@@ -15,8 +15,8 @@ use crate::error::{CommandError, LEADERSHIP_LOST};
 /// locked again.
 const PAUSE: Duration = Duration::from_millis(2);
 
-/// Batch size in bytes from which workers are warned that a proposal is slow. The log takes at
-/// least 10 ms for such a batch.
+/// Minimum size in bytes of a batch that is slow to propose. The log takes at least 10 ms for such
+/// a batch, so workers are told to avoid its queue in the meantime.
 const LONG_BATCH: u64 = 8 << 20;
 
 /// Number of attempts to lock the records of a shard, and the delay between them.
@@ -86,7 +86,7 @@ impl WriteLock<'_> {
         self.data.lock_queue(queue_id).locks().set_collections(&self.locked, ids);
     }
 
-    /// Protects a new collection from the sweep while it has no root record yet.
+    /// Protects a new collection from garbage collection until its key has been written.
     pub fn add_collection(&self, queue_id: QueueId, id: CollectionId) {
         self.data.lock_queue(queue_id).locks().add_collection(&self.locked, id);
     }

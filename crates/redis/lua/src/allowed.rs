@@ -13,8 +13,8 @@ use crate::{guards, strings};
 
 struct Allowed {
     library: &'static str,
-    /// Space-separated names that are exposed without a guard. These functions do not recurse, and
-    /// their work is bounded by the size of their arguments.
+    /// Space-separated names of the functions that scripts may call without a protective wrapper.
+    /// These functions do not recurse, and their work is bounded by the size of their arguments.
     unchanged: &'static str,
     guarded: &'static [(&'static str, lua_CFunction)],
 }

@@ -32,8 +32,8 @@ use mlua::{Function, LightUserData, Lua, Value};
 use crate::memory::{self, CHECK_INTERVAL, NO_MEMORY, RejectionPolicy};
 use crate::redis::{STOPPED, ScriptState, WORK_INTERVAL};
 
-/// Steps charged for resuming a coroutine, which can run almost a whole check interval of
-/// instructions without triggering the hook.
+/// Work steps charged for resuming a coroutine. A short coroutine can finish before the
+/// instruction-count hook fires, so its instructions would otherwise go uncounted.
 const STEPS_PER_RESUME: usize = WORK_INTERVAL / 100;
 /// Number of copied bytes that count as one step of work.
 pub(crate) const BYTES_COPIED_PER_STEP: usize = 64;
@@ -167,8 +167,8 @@ unsafe fn call(state: *mut lua_State, function: c_int) -> c_int {
     }
 }
 
-/// Guard for functions such as `pcall` that catch an error and return it after `false`. Re-raises
-/// the error if the script has been stopped.
+/// Wraps functions such as `pcall`, which catch an error and return `false, error`. If the script
+/// has been stopped, the error is raised again so that the script cannot continue.
 pub(crate) unsafe extern "C-unwind" fn call_and_propagate_stop(state: *mut lua_State) -> c_int {
     // SAFETY: Lua calls this guard with the upvalues set by `wrap_with_guard`, and no local needs
     // dropping if a Lua error is raised.
@@ -361,8 +361,8 @@ pub(crate) unsafe extern "C-unwind" fn guarded_rawset(state: *mut lua_State) -> 
     }
 }
 
-/// Records that a write is about to bypass the metatable of the first argument. Tables without a
-/// metatable are ignored, because every sandbox table has one.
+/// Records that `rawset` or a similar call may be about to modify a sandbox table, given as the
+/// first argument. A table without a metatable is ignored, because every sandbox table has one.
 ///
 /// # Safety
 /// The requirements of [`shared`] apply, and the stack must have a free slot.

@@ -32,9 +32,11 @@ pub const MAX_CODE_LEN: usize = 16 << 20;
 /// Maximum memory that an interpreter retains between scripts, in bytes. It is further capped at
 /// half of the interpreter's limit.
 const MAX_RETAINED_MEMORY: usize = 32 << 20;
-/// Strings that are kept interned for the lifetime of the interpreter. Lua can free a chunk's name
-/// while parsing the chunk unless something else references that string (CVE-2025-49844). The error
-/// messages are pinned because Lua creates them where a failed allocation would abort the process.
+/// Strings that are kept interned for the lifetime of the interpreter.
+///
+/// Chunk names are pinned because Lua can otherwise free one while it is still parsing the chunk
+/// (CVE-2025-49844). Error messages are pinned because Lua creates them at points where a failed
+/// allocation would abort the process.
 const PINNED: [&str; 6] = [
     "@user_script",
     "@user_function",
@@ -146,7 +148,7 @@ impl Interpreter {
         let runner = Runner::new(&lua, sandbox.visible_globals(), &handler)?;
         add_ballast(&lua)?;
         lua.gc_set_pause(COLLECT_AT);
-        // SAFETY: `runner.state()` is valid for as long as `lua` is alive.
+        // SAFETY: `runner.main_thread()` is valid for as long as `lua` is alive.
         unsafe { ffi::lua_atpanic(runner.main_thread(), unprotected_error) };
         // SAFETY: `shared` has a stable address, and the interpreter uninstalls this allocator when
         // it is dropped.
@@ -154,8 +156,8 @@ impl Interpreter {
             let used = lua.used_memory().saturating_sub(BALLAST);
             memory::install_allocator(runner.main_thread(), &shared, used)
         };
-        // SAFETY: `runner.state()` is the interpreter's main thread, and the allocator has just
-        // been installed.
+        // SAFETY: the state is the interpreter's main thread, and our allocator has just been
+        // installed.
         unsafe { guards::install_interrupt_hook(runner.main_thread()) };
         Ok(Interpreter {
             shared,
@@ -396,8 +398,8 @@ unsafe extern "C-unwind" fn unprotected_error(state: *mut ffi::lua_State) -> c_i
 fn reserve_memory(lua: &Lua) -> mlua::Result<()> {
     // Grow the reference stack of `mlua`, which never shrinks.
     drop(vec![lua.create_table()?; REFERENCES]);
-    // Trigger the allocations made by the first call to a Rust function, because that call could be
-    // the handler for an out-of-memory error.
+    // The first call from Lua to a Rust function allocates memory. Make that call now, because it
+    // could otherwise happen while handling an out-of-memory error.
     lua.create_function(|_, ()| Ok(()))?.call::<()>(())?;
     // Create the registry's free list.
     drop(lua.create_registry_value(true)?);

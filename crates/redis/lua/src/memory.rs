@@ -29,37 +29,42 @@ use mlua::ffi::{self, lua_State};
 use self::free_lists::{FreeLists, layout};
 use crate::redis::ScriptState;
 
-/// Number of Lua instructions between checks of a script while all its allocations are small.
+/// Number of Lua instructions between checks of a script's time and memory limits, as long as it
+/// has made no large allocations.
 pub(crate) const CHECK_INTERVAL: usize = 1000;
 /// Minimum number of Lua instructions between checks, used while very large allocations exist.
 const SHORTEST_INTERVAL: usize = 8;
 /// Size in bytes at which an allocation counts as large.
 const LARGE_ALLOCATION: usize = 4 << 10;
-/// Allocations up to this many bytes succeed even above the limit, because `mlua` makes some where
-/// a Lua error would abort the process. The next periodic check then fails the script.
+/// Allocations up to this many bytes succeed even above the memory limit. `mlua` makes small
+/// allocations at points where raising a Lua error would abort the process. The script fails at the
+/// next periodic check instead.
 const ALWAYS_ALLOCATED: usize = 64;
-/// At least the memory limit divided by this value is allocated between garbage collections, which
-/// bounds their cost.
+/// To bound the cost of garbage collection, at least `limit / MIN_GC_GROWTH_DIVISOR` bytes are
+/// allocated between two collections.
 const MIN_GC_GROWTH_DIVISOR: usize = 64;
 /// Maximum total size of the freed blocks kept for reuse, in bytes. It is slightly more than the
 /// garbage that short scripts produce between collections.
 const MAX_FREE: usize = 1 << 20;
-/// The free lists hold at most the memory limit divided by this value. They do not count against
-/// the limit.
+/// The free lists hold at most `limit / FREE_LIST_DIVISOR` bytes, which do not count against the
+/// memory limit.
 const FREE_LIST_DIVISOR: usize = 16;
 
 pub(crate) const NO_MEMORY: &CStr = c"not enough memory";
 
-/// Specifies which allocations may currently be rejected. A rejected allocation raises a Lua error,
-/// which aborts the process outside a protected call, and corrupts the state of `mlua` if it jumps
-/// over `mlua` frames.
+/// Specifies which allocations may currently be rejected.
+///
+/// Rejecting an allocation raises a Lua error, which is not always safe. Outside a protected call
+/// it aborts the process, and if it unwinds through `mlua` frames it corrupts their state.
 #[derive(Clone, Copy)]
 pub(crate) enum RejectionPolicy {
     /// Any allocation may be rejected. Used while Lua is running a script.
     All,
-    /// Any allocation except the string table may be rejected. Used inside `mlua`, which protects
-    /// its own allocations, but can trigger the garbage collector in any call. The collector
-    /// reallocates the string table, which is recognized by its power-of-two size.
+    /// Any allocation may be rejected, except for resizing Lua's string table, which is recognized
+    /// by its power-of-two size.
+    ///
+    /// This policy is used inside `mlua`. Although `mlua` handles failures of its own allocations,
+    /// any call can trigger the garbage collector, which may resize the string table.
     AllButStringTable,
     Nothing,
 }

@@ -53,8 +53,8 @@ impl From<mlua::Error> for NativeError {
 
 pub(crate) type NativeResult = Result<ReturnValues, NativeError>;
 
-/// The first of the codes that tell `raise_or_return` how to handle a result. This one returns a
-/// single value.
+/// The result code that tells `raise_or_return` to return a single value. The other result codes
+/// follow.
 const ONE: i32 = 0;
 const MANY: i32 = 1;
 const RAISE: i32 = 2;

@@ -77,9 +77,9 @@ pub(crate) struct ScriptState {
     /// A reusable buffer for command replies, which `cjson` and `cmsgpack` also use as scratch
     /// space.
     pub reply: RefCell<Vec<u8>>,
-    /// Steps of native work since this counter last triggered a check with the host.
+    /// Steps of native work done since the host was last asked whether the script may continue.
     steps: Cell<usize>,
-    /// Lua instructions executed since this counter last triggered a check with the host.
+    /// Lua instructions executed since the host was last asked whether the script may continue.
     instructions: Cell<usize>,
     pub memory: MemoryTracker,
     pub json: SharedOptions,
@@ -187,16 +187,20 @@ impl ScriptState {
         self.poll_should_stop()
     }
 
-    /// Checks the script's limits for one element that Rust code reads or writes, given the number
-    /// of bytes written so far. Lua's own limits do not cover this work: a table that contains
-    /// itself twice uses little memory, but its serialized form is infinite.
+    /// Checks the script's limits each time Rust code reads or writes a table element. `written` is
+    /// the number of output bytes so far.
+    ///
+    /// Lua's own limits do not cover this work. For example, a table that contains itself uses
+    /// little memory, but serializing it never ends.
     pub(crate) fn charge_element(&self, written: usize) -> Result<(), LimitExceeded> {
         self.charge_output(written, 0)
     }
 
-    /// Collects garbage if a collection is due. The `struct` library calls this for every element
-    /// that it creates, because the instruction hook does not fire there, and `mlua` leaves several
-    /// times the element's size in garbage.
+    /// Collects garbage if a collection is due.
+    ///
+    /// The `struct` library calls this for every value that it creates. Each value leaves several
+    /// times its size in garbage, and the instruction hook that normally triggers collections does
+    /// not fire in Rust code.
     pub(crate) fn collect_if_due(&self, lua: &Lua) -> mlua::Result<()> {
         match self.memory.is_collection_due() {
             true => self.memory.run_collection(|| lua.gc_collect()),

@@ -173,9 +173,10 @@ impl<'s> Stack<'s> {
     /// Pushes an empty table, and lets `fill` set its fields.
     pub fn push_table(self, fill: impl FnOnce(TableSlot<'_>)) {
         self.reserve();
-        // SAFETY: the state is valid, and a slot has just been reserved. As in Redis, the table is
-        // not presized, because that would change its iteration order, and its length if it has
-        // holes.
+        // SAFETY: the state is valid, and a slot has just been reserved.
+        //
+        // As in Redis, the table is not presized. Presizing would change its iteration order and,
+        // for a table with holes, its length.
         unsafe { ffi::lua_createtable(self.state, 0, 0) };
         fill(TableSlot(self.top()));
     }

@@ -252,8 +252,8 @@ unsafe fn add_text(
     // initialized.
     unsafe {
         let mut rest = text_at(state, 3);
-        // Charge for the replacement string, because expanding empty captures takes time without
-        // ever reaching the memory limit.
+        // Charge for the length of the replacement string. Expanding empty captures takes time but
+        // produces no output, so the memory limit alone would not stop it.
         guards::charge_steps(state, SHARED, rest.len());
         while let Some(escape) = memchr::memchr(b'%', rest) {
             append(buffer, &rest[..escape]);

@@ -229,9 +229,9 @@ fn tables_are_written_up_to_a_depth() {
 /// weak table while the table is being serialized.
 #[test]
 fn a_reply_has_as_many_elements_as_announced() {
-    // Allocating the long string makes the collector take a step for each string read during
-    // serialization. Marking `live` takes a few hundred steps, which delays the removal of the weak
-    // entries.
+    // Make the garbage collector clear the weak table partway through serialization. The long
+    // string forces a collector step for each string read, and marking `live` delays the clearing
+    // by a few hundred steps.
     let body = "local s, live, weak = ('x'):rep(1000000), {}, setmetatable({}, {__mode = 'k'}) \
                 for i = 1, 5000 do live[i] = {} end \
                 collectgarbage() \

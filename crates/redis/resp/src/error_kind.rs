@@ -10,7 +10,8 @@
 
 use crate::ErrorReply;
 
-/// The beginning of the reply to `EXEC` if it names the error that discarded the transaction.
+/// The prefix of an `EXEC` error reply that goes on to quote the error that aborted the
+/// transaction.
 pub const EXEC_ABORT_PREFIX: &str = "EXECABORT Transaction discarded because of: ";
 
 /// The error for a search that has exceeded its timeout. As in Redis, it has no error code.
@@ -107,9 +108,9 @@ impl ErrorKind {
 /// An error that has no code of its own, and can only be recognized by its wording.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ErrorReason {
-    /// The server does not have the command.
+    /// The server does not recognize the command.
     UnknownCommand,
-    /// The server has the command, but rejects its syntax or its number of arguments.
+    /// The server recognizes the command, but rejects its syntax or its number of arguments.
     InvalidSyntax,
     /// `EXEC` has discarded the transaction because one of its commands could not be queued.
     QueueingFailed,
@@ -127,9 +128,9 @@ pub enum ErrorReason {
     IndexBuilding,
     /// The server does not run in cluster mode.
     ClusterDisabled,
-    /// The server reports some other word of the request as unknown, such as an ACL category.
+    /// The server does not recognize one of the request's arguments, such as an ACL category.
     UnknownWord,
-    /// No caller needs to distinguish the error.
+    /// Any other error, which callers do not need to tell apart.
     Other,
 }
 

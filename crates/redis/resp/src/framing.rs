@@ -20,7 +20,8 @@ pub fn is_one_reply(bytes: &[u8]) -> bool {
 
 /// Implements [`is_one_reply`] for input that starts with an aggregate header.
 fn has_stated_elements(mut bytes: &[u8]) -> bool {
-    // Count the replies seen so far, and the elements that the current one still needs.
+    // `replies` counts the top-level replies seen so far. We also track how many elements the
+    // current reply is still missing.
     let mut replies = 0_usize;
     let mut missing = 0_usize;
     while let Some(kind) = bytes.first() {
@@ -54,7 +55,7 @@ fn skip(bytes: &mut &[u8]) -> Option<usize> {
             Some(0)
         }
         b'%' => number.checked_mul(2),
-        // The attribute pairs are followed by one more element, the reply that they describe.
+        // A RESP3 attribute consists of key-value pairs, followed by the reply that it annotates.
         b'|' => number.checked_mul(2)?.checked_add(1),
         _ => Some(number),
     }

@@ -20,7 +20,7 @@ struct Request {
     length: usize,
     first: usize,
     count: usize,
-    /// The index in `lines`, for an inline request.
+    /// If this is an inline request, the index of its arguments in `lines`.
     line: Option<usize>,
 }
 

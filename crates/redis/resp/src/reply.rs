@@ -195,8 +195,8 @@ impl<'a> Reply<'a> {
         self.most = mark.most;
     }
 
-    /// Returns the bytes that this reply has charged to the budget. The caller must subtract them
-    /// when it takes over accounting for the buffer.
+    /// Returns the number of bytes that this reply has charged to the budget. A caller that takes
+    /// over accounting for the buffer must release that amount from the budget.
     pub fn charged_bytes(&self) -> usize {
         self.charged
     }
@@ -270,8 +270,8 @@ impl<'a> Reply<'a> {
     fn grow(&mut self, more: usize) -> bool {
         let length = self.out.len();
         let ample = more.max(if length < SLOW_GROWTH_THRESHOLD { length } else { length / 4 });
-        // Spare capacity is charged too, so allocate generously only when that cannot push the
-        // client over the limit.
+        // Unused capacity also counts against the budget, so over-allocate only when that cannot
+        // push the client over its limit.
         let is_far_from_limit = self.budget.is_none_or(|BufferBudget { used, limit }| {
             ample < MIN_CHARGED_GROWTH
                 || used.load(Ordering::Relaxed).saturating_add(ample) <= limit / 4

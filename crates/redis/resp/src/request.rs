@@ -55,8 +55,8 @@ impl Limits {
     /// The limits for unauthenticated clients, which are sufficient for `HELLO` and `AUTH`.
     pub const UNAUTHENTICATED: Limits =
         Limits { arguments: 10, bulk: 16 << 10, inline: 16 << 10, caller: LoginStatus::Unknown };
-    /// The limits for replaying commands that a server has already accepted. They are the highest
-    /// limits that a server can have.
+    /// The limits for replaying commands that a server has already accepted. These are the highest
+    /// values that any server can be configured with.
     pub const REPLAYED: Limits = Limits {
         arguments: i32::MAX as usize,
         bulk: 2 << 30,
@@ -287,7 +287,8 @@ impl Decoder {
         if ranges.len() > limits.arguments {
             return Err(ProtocolError::Count);
         }
-        // Makes `line` non-empty, which marks an inline request.
+        // Append a newline so that `line` is never empty, because a non-empty `line` is what marks
+        // a request as inline.
         text.push(b'\n');
         Ok(DecodeOutcome::Request(end + 1))
     }

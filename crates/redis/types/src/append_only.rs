@@ -212,8 +212,8 @@ impl<R: BufRead> AofCommandReader<R> {
     }
 }
 
-/// Parses the number in a header line. The server parses the line again later, so both must accept
-/// the same numbers.
+/// Parses the number in a RESP header line. This must accept exactly the same numbers as the
+/// server's request parser, which parses the line again later.
 fn number(text: &[u8], most: usize) -> Option<u64> {
     let number = integer::parse_i64(text.strip_suffix(b"\r\n")?)?;
     u64::try_from(number).ok().filter(|number| *number <= most as u64)

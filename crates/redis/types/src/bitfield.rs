@@ -276,10 +276,11 @@ impl BitfieldType {
         }
     }
 
-    /// Widens the argument of `SET` the way Redis interprets it. For an unsigned type, a negative
-    /// number becomes a huge positive one. The same happens for a signed type if the distance to
-    /// the type's maximum overflows 64 bits, so `OVERFLOW SAT SET i8 0 -9223372036854775808`
-    /// stores 127.
+    /// Converts the value of a `BITFIELD SET` to `i128`, reproducing the quirks of Redis.
+    ///
+    /// For an unsigned type, a negative value is treated as a huge positive one. The same happens
+    /// for a signed type if `max - value` overflows 64 bits. For example,
+    /// `OVERFLOW SAT SET i8 0 -9223372036854775808` stores 127.
     fn widen(self, number: i64) -> i128 {
         let distance = self.largest() - i128::from(number);
         match self.sign {

@@ -48,15 +48,17 @@ use crate::elements::{CollectionPart, ElementRef, suffix};
 
 /// Maximum combined length in bytes of the key suffix and value of an element stored in a block.
 pub const MAX_BLOCK_ITEM_LENGTH: usize = u8::MAX as usize;
-/// Minimum key suffix length in bytes for an element in a block. Shorter suffixes belong to owner
-/// and state records, which change more often than their neighbours.
+/// Minimum key suffix length in bytes for an element to be packed into a block. Shorter suffixes
+/// identify a collection's metadata records, which are stored separately because they change more
+/// often.
 const SHORTEST_SUFFIX: usize = 8;
 /// Maximum length of a block, in bytes.
 pub const MAX_BLOCK_LENGTH: usize = 640;
-/// Maximum block length in bytes for parts where a single command may rewrite up to three blocks.
+/// Maximum block length in bytes for data where a single command may have to rewrite up to three
+/// blocks.
 const MAX_MULTI_UPDATE_BLOCK_LENGTH: usize = 384;
-/// Maximum block length in bytes for expiring hash fields. It is small because giving a field a
-/// deadline also rewrites the large block that the field moves out of.
+/// Maximum length in bytes of a block of expiring hash fields. Setting a field's expiration time
+/// rewrites both the block it leaves and the block it enters, so these blocks are kept small.
 const MAX_EXPIRING_BLOCK_LENGTH: usize = 256;
 
 #[inline]
@@ -64,7 +66,7 @@ fn is_in(key: &[u8], parts: &[CollectionPart]) -> bool {
     parts.iter().any(|part| ElementRef { key, value: &[] }.is_in(*part))
 }
 
-/// Returns whether `key` belongs to a part of a collection that may use blocks.
+/// Returns whether elements of the kind that `key` identifies can be packed into blocks.
 #[inline]
 pub fn part_uses_blocks(key: &[u8]) -> bool {
     !is_in(
@@ -103,18 +105,18 @@ pub fn block_capacity_for(key: &[u8], value: &[u8]) -> usize {
     if changes_alone { MAX_BLOCK_LENGTH } else { MAX_MULTI_UPDATE_BLOCK_LENGTH }
 }
 
-/// Returns whether `key` belongs to a part that is ordered by hash, where insertions land at random
-/// positions.
+/// Returns whether `key` is of a kind that is ordered by name hash, so that insertions land at
+/// random positions.
 fn is_hashed(key: &[u8]) -> bool {
     is_in(key, &[CollectionPart::Names, CollectionPart::Expiring])
 }
 
-/// Returns the effect that stores `value` as a standalone element, or removes the record if it is
-/// `None`.
+/// Returns the write that stores `value` in a record of its own, or that removes the record if
+/// `value` is `None`.
 #[inline]
 pub fn standalone_effect<'v>(key: &[u8], value: Option<&'v [u8]>) -> Effect<'v> {
-    // Body chunks are tagged as plain values, because they are too short to justify keeping their
-    // keys in the index.
+    // Tag the chunks of a module value as plain values. They are too short to justify the index
+    // memory that storing their keys would take.
     let tag = if is_in(key, &[CollectionPart::Body]) { ValueTag::PLAIN } else { ValueTag::ELEMENT };
     value.map_or(Effect::Remove, |value| Effect::Set { value, tag, expires_at: None })
 }

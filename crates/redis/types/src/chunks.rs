@@ -33,7 +33,7 @@ pub const UNIT: usize = 512;
 pub const PAGE: usize = 4 << 10;
 /// Maximum length of a chunk, in bytes.
 pub const EXTENT: usize = 16 << 10;
-/// Minimum length in bytes at which a string is split into chunks for being [sparse](is_sparse).
+/// Minimum length in bytes for a string to be treated as [sparse](is_sparse) and split into chunks.
 const MIN_SPARSE: usize = 64 << 10;
 /// Maximum number of non-zero chunks in a sparse string, equivalent to 32 MiB.
 const MAX_SPARSE_CHUNKS: usize = 8192;

@@ -90,8 +90,8 @@ pub enum CollectionPart {
     Nodes = 9,
 }
 
-/// The inclusive range of parts, from `main` to `last`, that contains each element of a collection
-/// exactly once.
+/// The inclusive range of `CollectionPart`s, from `main` to `last`, that holds a collection's
+/// primary data. Each element appears in this range exactly once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PrimaryPartRange {
     pub main: CollectionPart,
@@ -117,9 +117,9 @@ impl CollectionId {
         CollectionId { slot_tag: slot_tag(slot), number }
     }
 
-    /// Returns whether the collection's elements are in the same hash slot as `key`. A malformed
-    /// root with a brace in its slot tag never qualifies, because its elements hash to different
-    /// slots.
+    /// Returns whether the collection's elements are in the same hash slot as `key`. Always returns
+    /// `false` for a malformed ID whose hash tag contains a brace, because its elements would hash
+    /// to different slots.
     pub fn shares_slot_with(self, key: &[u8]) -> bool {
         !self.slot_tag.iter().any(is_brace) && Slot::for_key(&self.slot_tag) == Slot::for_key(key)
     }
@@ -216,16 +216,16 @@ impl CollectionId {
         key
     }
 
-    /// Returns the key and the value of the record that names `key` as the
-    /// [owner](CollectionPart::Owner) of this collection. It must be written in the same batch as
-    /// the root.
+    /// Returns the key and value of the [owner record](CollectionPart::Owner), which points from
+    /// this collection back to the client's `key`. It must be written in the same batch as `key`
+    /// itself.
     pub fn owner_record(self, keyspace: KeyspaceNumber, key: &[u8]) -> (Vec<u8>, Vec<u8>) {
         (self.element_key(CollectionPart::Owner, &[]), encode_owner(keyspace, key))
     }
 }
 
-/// Encodes a collection's [owner](CollectionPart::Owner) record, which holds the keyspace and key
-/// of its root.
+/// Encodes a collection's [owner record](CollectionPart::Owner), which holds the keyspace and name
+/// of the key that the collection belongs to.
 pub fn encode_owner(keyspace: KeyspaceNumber, key: &[u8]) -> Vec<u8> {
     [&keyspace.0.to_be_bytes(), key].concat()
 }

@@ -120,8 +120,8 @@ pub fn element_footprint(key: &[u8], value: MeasuredValue<'_>) -> u64 {
     if is_in(CollectionPart::Names) {
         match value.length {
             0 => member(name),
-            // An 8-byte value may be a score, the rest of whose size is accounted in the `Scores`
-            // part.
+            // An 8-byte value may be a sorted set score. Count only the minimum here, because the
+            // rest of a score's size is counted with the score index.
             8 => item(name) + LEAST_ITEM,
             _ => item(name) + value.item(),
         }

@@ -38,13 +38,14 @@ use memchr::memmem;
 /// Maximum length in bytes of the text that a pattern is matched against, which equals the maximum
 /// key length.
 const MAX_TEXT: usize = aryavarth::limits::MAX_KEY_LENGTH;
-/// Number of segments that always get a precomputed search table, which takes up to 2 KiB per 64
-/// elements. Later segments get one only if they are longer than [`SHORT`].
+/// The first this many `*`-separated segments of a pattern always get a precomputed search table,
+/// which takes up to 2 KiB per 64 characters. Later segments get one only if they are longer than
+/// [`SHORT`].
 const PREPARED: usize = 8;
 const SHORT: usize = 32;
 
-/// The limit that [`check`] places on the total length of all inner segments that contain `?` or a
-/// character class.
+/// Maximum total length of the pattern segments that lie between two `*` and contain `?` or a
+/// character class. Enforced by [`check_complexity`].
 const MAX_SEARCHED_SETS: usize = 256;
 /// The fixed cost of one match in [steps](Pattern::estimated_steps), in addition to the cost per
 /// input byte.
@@ -69,8 +70,8 @@ pub fn check_complexity(pattern: &[u8]) -> Result<(), PatternTooComplex> {
     if pattern.len() <= MAX_SEARCHED_SETS {
         return Ok(());
     }
-    // `length` is the segment's length without leading and trailing `?`, and `gap` counts the `?`
-    // since the last other element.
+    // `length` is the length of the current segment, ignoring leading and trailing `?` wildcards.
+    // `gap` is the length of the current run of `?` wildcards.
     let mut total = 0;
     let mut length = 0;
     let mut gap = 0;
@@ -204,7 +205,7 @@ impl Pattern {
     /// Compiles a pattern supplied by a client.
     ///
     /// # Errors
-    /// Fails if [`check`] rejects the pattern as too complex.
+    /// Fails if [`check_complexity`] rejects the pattern.
     pub fn new_checked(pattern: &[u8]) -> Result<Pattern, PatternTooComplex> {
         check_complexity(pattern).map(|()| Pattern::new(pattern))
     }

@@ -104,8 +104,8 @@ pub fn is_valid(pack: &[u8]) -> bool {
     rest.len() == 1 && (count == u16::MAX || usize::from(count) == found)
 }
 
-/// Returns whether the trailing length of a `length`-byte item is padded. `behind` starts at that
-/// trailing length.
+/// Returns whether the length field that follows a `length`-byte item has a padding byte. `behind`
+/// holds the bytes after the item.
 fn is_padded(length: usize, behind: &[u8]) -> bool {
     length >= PADDED[0] && PADDED.contains(&length) && behind.first() == Some(&0)
 }

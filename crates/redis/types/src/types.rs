@@ -44,8 +44,8 @@ pub trait Collection: Default {
         None
     }
 
-    /// Returns the encoding state to record in the root, if Redis would store this collection as a
-    /// listpack or intset.
+    /// Returns the compact encoding state to store in the collection's metadata, or `None` unless
+    /// Redis would use a listpack or intset for it.
     fn compact(&self) -> Option<CompactState> {
         None
     }
@@ -127,15 +127,15 @@ pub trait RedisConvertible: Collection {
     fn admit(self) -> Result<Self, ValueDefect>;
 }
 
-/// The outcome of [`scatter`]: whether the value was split into elements, and the metadata for its
-/// root record.
+/// The outcome of [`split_into_elements`]: whether the value was split, and the metadata to store
+/// under its key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ScatterOutcome {
     pub scattered: ElementSplitStatus,
     pub compact: Option<CompactState>,
     /// The expiration time of the last element, if every element expires.
     end: Option<UnixMillis>,
-    /// For a module-type value, the encoded header to store in its root.
+    /// For a module value, the encoded header to store under its key.
     header: Option<Vec<u8>>,
 }
 
@@ -268,8 +268,8 @@ pub fn pack_elements(
     }
 }
 
-/// Like [`gather`], but also restores the element order and encoding of a collection that Redis
-/// would store compactly.
+/// Like [`pack_elements`], but also restores the element order and encoding of a collection that
+/// Redis would store compactly.
 pub fn pack_compact_elements(
     value_type: ValueType,
     compact: CompactState,
@@ -421,7 +421,8 @@ mod tests {
             let (bytes, _) = encode_record(tag, bytes, Some(UnixMillis(3)));
             assert!(is_valid(tag, &bytes), "{tag:?} with the deadline of its key");
             assert!(!is_valid(ValueType::List.root_tag(), &bytes));
-            // Only a stream has a valid proper prefix, because a stream may have no entries.
+            // A truncated value can be valid only if it is a stream, because a stream may have no
+            // entries.
             let valid = (0..bytes.len()).filter(|length| is_valid(tag, &bytes[..*length]));
             assert_eq!(valid.count(), usize::from(tag == ValueType::Stream.tag()), "{tag:?}");
             assert!(!is_valid(tag, &[&bytes[..], b"\x01"].concat()), "{tag:?} and a byte");

@@ -139,8 +139,8 @@ fn check_stream(stream: &Stream) -> Result<(), ValueDefect> {
 fn check_group(group: &ConsumerGroup) -> Result<(), ValueDefect> {
     let consumers = count_distinct(group.consumers.iter().map(|it| it.name.as_slice()))?;
     require(group.pending.is_sorted_by(|one, next| one.id < next.id), ValueDefect::UnorderedIds)?;
-    // Reject the ID 0-0, which no entry can have and under which a large stream stores its
-    // consumers.
+    // Reject a pending entry with the ID 0-0. No real entry can have this ID, and large streams use
+    // it as the key prefix for their consumers.
     require(group.pending.iter().all(|it| it.id != EntryId::default()), ValueDefect::UnorderedIds)?;
     require(group.pending.iter().all(|it| it.consumer < consumers), ValueDefect::MissingConsumer)
 }

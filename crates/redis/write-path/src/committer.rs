@@ -80,7 +80,8 @@ pub struct SyncQueue {
     syncs: Mutex<Syncs>,
     synced: Condvar,
     stopping: AtomicBool,
-    /// Number of operations in the last commit, which the next commit tries to match.
+    /// Number of operations in the previous commit. The next commit waits briefly for a similar
+    /// number to accumulate.
     last_operations: AtomicUsize,
     last_sync_nanos: AtomicU64,
     metrics: Arc<LogMetrics>,
@@ -88,7 +89,8 @@ pub struct SyncQueue {
     rounds: Progress,
     /// Tracks the sync in progress for the watchdog, on whichever thread it runs.
     running_sync: Progress,
-    /// Bytes that were written since the last sync began, for which the watchdog allows extra time.
+    /// Bytes written since the last sync began. The watchdog allows the next sync more time the
+    /// larger this is.
     unsynced_bytes: AtomicU64,
     sync_size_listener: OnceLock<Box<dyn Fn(u64) + Send + Sync>>,
 }
@@ -111,12 +113,12 @@ impl SyncQueue {
         &self.metrics
     }
 
-    /// Returns the counter that advances with each round of the committer's thread.
+    /// Returns the progress counter that advances on each iteration of the committer's loop.
     pub fn rounds(&self) -> &Progress {
         &self.rounds
     }
 
-    /// Returns the counter that is active while a sync runs.
+    /// Returns the progress counter with which the watchdog monitors a sync in progress.
     pub fn running_sync(&self) -> &Progress {
         &self.running_sync
     }
@@ -304,8 +306,8 @@ impl Committer {
     /// Returns the time left until unsynced writes must be synced, or `None` if there are none or
     /// the policy requires no sync.
     fn until_sync(&self, interval: Duration, synced_at: Duration) -> Option<Duration> {
-        // This also applies under `always`, because the policy may have become stricter since the
-        // writes.
+        // Unsynced writes can exist even under the `always` policy, if the policy was changed after
+        // they were written.
         let waits =
             self.policy.get() != Durability::Os && self.queue.unsynced.load(Ordering::Acquire);
         waits.then(|| interval.saturating_sub(clock::monotonic().saturating_sub(synced_at)))

@@ -17,8 +17,9 @@ use super::{
 const MAX_OBSERVED_UNDER_LOCK: usize = 500;
 
 impl QueueState {
-    /// Fails a batch that the log rejected, and completes it after any earlier batches in flight. A
-    /// log that requires gapless numbers is told about it even if none are in flight.
+    /// Marks a batch that the log rejected as failed, and completes it after any earlier batches in
+    /// flight. If the log requires consecutive batch numbers, it is told about the skipped number
+    /// even when nothing is in flight.
     pub(super) fn reject_batch(&mut self, number: BatchNumber, error: BatchError) {
         self.trouble = match &error {
             BatchError::DiskFull => WriteFault::DiskFull { since: clock::monotonic() },
@@ -33,11 +34,12 @@ impl QueueState {
         }
     }
 
-    /// Triggers the watches on a rejected batch's keys and retries the commands blocked on them,
-    /// because they may have seen its effects.
+    /// Handles clients that may have seen the writes of a rejected batch: invalidates their
+    /// `WATCH`es on its keys, and retries the commands blocked on those keys.
     pub(super) fn invalidate_rejected(&mut self, batch: &WriteBatch) {
         if batch.operations().any(|operation| operation.keyspace == ELEMENTS.number) {
-            // Element records do not name the key of their collection, so trigger everything.
+            // Element records do not say which key their collection belongs to, so invalidate all
+            // watches.
             self.watches.raise_all();
             self.waiters.mark_all_written();
         } else {

@@ -39,16 +39,19 @@ const MAX_SUMMARIES: usize = 1024;
 /// these so that, for example, `RPUSH` need not search for the end of its list.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CollectionSummary {
-    /// Number of elements in the collection's main part.
+    /// Number of elements in the collection, not counting hash fields that have an expiration time.
     pub count: u64,
-    /// Lower and upper bounds on the elements: positions for a non-empty list, or packed scores for
-    /// a sorted set. For a stream, this holds the two halves of the id of its last piece, which may
-    /// since have been removed.
+    /// Lower and upper bounds on the elements: item positions for a non-empty list, or encoded
+    /// scores for a sorted set.
+    ///
+    /// For a stream, the pair instead holds the ID of its last stored piece, which may since have
+    /// been removed.
     pub ends: Option<(u64, u64)>,
     /// The first block of a stream, if `XADD` has read it and no entries have been removed from it
     /// since.
     pub first_block: Option<BlockSummary>,
-    /// The id of a stream piece that no entry precedes. The piece itself may have been removed.
+    /// The ID of a stored piece of a stream, such that there are no entries before it. The piece
+    /// itself may have been removed.
     pub first_piece: Option<StreamId>,
     /// Whether a hash may have fields that expire.
     pub has_expiring: bool,
@@ -94,8 +97,9 @@ impl Hasher for IdHasher {
 }
 
 impl UncommittedElements {
-    /// Indexes the element changes in an open batch that was built outside this queue, and
-    /// invalidates the summaries, because it bypassed [`QueueState::cache_summary`].
+    /// Indexes the element changes of a batch that was built outside this queue. The cached
+    /// collection summaries are invalidated, because the batch did not update them through
+    /// [`QueueState::cache_summary`].
     pub(super) fn adopt_batch(&mut self, open: &OpenBatch) {
         let OpenBatch { number, batch, .. } = open;
         if batch.operations().any(|operation| operation.keyspace == KEYSPACE) {
@@ -107,9 +111,10 @@ impl UncommittedElements {
         }
     }
 
-    /// Removes a batch that is no longer in flight from the index. If the batch failed, this leaves
-    /// the index wrong, which is harmless because all batches and replies that depend on it fail
-    /// too.
+    /// Removes a completed batch from the index of uncommitted changes.
+    ///
+    /// If the batch failed, the index may be incorrect afterwards. That is harmless, because every
+    /// batch and reply that depends on the failed batch fails too.
     pub(super) fn retire(&mut self, batch: &WriteBatch, number: BatchNumber) {
         match &mut self.order {
             Some(order) if self.newest > number => order.retire(number, batch),
@@ -206,9 +211,9 @@ impl QueueState {
         self.elements.order.as_ref()?.changes_of(self, id)
     }
 
-    /// Calls `read` with the cached summary of a collection, if there is one. Also returns the
-    /// batch that last changed it if that is still uncommitted, because the reply must then wait
-    /// for it.
+    /// Calls `read` with the cached summary of a collection, if there is one. If the collection's
+    /// last change is still uncommitted, also returns the batch of that change, which the reply
+    /// must wait for.
     #[inline]
     pub fn read_summary<R>(
         &self,

@@ -20,8 +20,8 @@ use super::QueueState;
 
 /// Maximum time that writes wait for compaction to restore the disk reserve.
 const MAX_COMPACTION_WAIT: Duration = Duration::from_secs(10);
-/// Number of bytes in flight to the replicas at which a queue with a full disk stops accepting
-/// commands.
+/// When the disk is full, a write queue stops accepting commands once this many bytes are in flight
+/// to the replicas.
 const MAX_IN_FLIGHT: u64 = 32 << 10;
 
 /// A write queue's cached view of how full its disk is.
@@ -35,8 +35,8 @@ pub(crate) struct DiskState {
 }
 
 impl QueueState {
-    /// Returns how full the log's disk is. If compaction has not caught up in time, it may be
-    /// unable to free anything, so the rest of the reserve is then kept for removals.
+    /// Returns how full the log's disk is. If writes have waited too long for compaction, it may be
+    /// unable to free anything, and the remaining reserved space is kept for removals.
     fn check_disk(&mut self) -> DiskFullness {
         let fullness = self.log.fullness();
         if fullness != DiskFullness::Backlogged {

@@ -97,8 +97,8 @@ const SPARE_BYTES: u64 = 1 << 20;
 /// How long writes that add data are rejected immediately after a disk-full error.
 const DISK_FULL_PAUSE: Duration = Duration::from_millis(100);
 
-/// Interval at which a waiting thread rechecks its condition without being notified, because a
-/// batch can also complete synchronously under the queue's lock.
+/// How often a waiting thread rechecks its condition even if it was not notified. This is needed
+/// because a batch can complete synchronously under the queue's lock, which sends no notification.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(1);
 
 /// How long a task may block its thread on the queue's lock before the thread's other tasks are
@@ -138,11 +138,12 @@ pub struct QueueState {
     trouble: WriteFault,
     locks: KeyLocks,
     observed: Arc<WriteObservers>,
-    /// Failed batches that a bug planted by the simulation keeps visible as if they were still in
-    /// flight.
+    /// Failed batches that stay visible as if they were still in flight. Used only by a bug that
+    /// simulation tests inject on purpose.
     #[cfg(feature = "simulation")]
     stale: Vec<InFlight>,
-    /// The chain that the open batch and the batches in flight belong to.
+    /// Identifies the current chain of dependent batches, which includes the open batch and those
+    /// in flight. If the log rejects a batch, it also rejects all later batches of the same chain.
     chain: Chain,
     chain_state: ChainState,
     gathering: Gathering,
@@ -150,12 +151,14 @@ pub struct QueueState {
     disk: full_disk::DiskState,
 }
 
-/// The group commit delay. While no batch is in flight, the open batch waits for the next writes of
-/// the clients that were just answered, for at most the
-/// [`group_commit_delay`](aryavarth::group_commit_delay) of their last batch.
+/// The state of the group commit delay.
+///
+/// Clients that have just received a reply are likely to write again soon. While no batch is in
+/// flight, the open batch waits for those writes, for at most the
+/// [`group_commit_delay`](aryavarth::group_commit_delay) of the previous batch.
 #[derive(Clone, Copy, Debug, Default)]
 struct Gathering {
-    /// Number of effects to wait for before proposing the open batch.
+    /// Number of operations to wait for before proposing the open batch.
     expected: usize,
     /// Monotonic deadline after which the open batch is proposed regardless.
     until: Duration,
@@ -164,7 +167,7 @@ struct Gathering {
 /// A summary of batches that completed together.
 #[derive(Default)]
 struct CompletedBatches {
-    /// Total number of effects in the batches.
+    /// Total number of operations in the batches.
     operations: usize,
     bytes: u64,
     /// Monotonic timestamp at which the last of the batches was proposed.
@@ -173,11 +176,11 @@ struct CompletedBatches {
     unobserved: Vec<(Arc<ProposedBatch>, Vec<BatchNote>)>,
 }
 
-/// Whether further batches of a chain can be logged.
+/// Whether the log can still accept batches that depend on the queue's earlier batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ChainState {
     Valid,
-    /// A batch of the chain was not logged, so no later batch of that chain will be.
+    /// The log rejected a batch, so it will also reject every later batch that depends on it.
     Broken,
 }
 
@@ -200,8 +203,8 @@ struct OpenBatch {
     replaced: ReplacedElements,
     overlay: Overlay,
     notes: Vec<BatchNote>,
-    /// Total size in bytes of the change descriptions in `notes`, including those that were rolled
-    /// back.
+    /// Total size in bytes of the replication commands attached to the batch, including those that
+    /// were rolled back.
     described: usize,
 }
 
@@ -283,13 +286,15 @@ impl WriteQueue {
     }
 
     /// Runs `propose` under the queue's lock, for a batch that keeps the log busy for many
-    /// milliseconds. Other threads can detect this and avoid waiting.
+    /// milliseconds. The queue is flagged during the call, so that other threads can avoid blocking
+    /// on its lock.
     pub fn with_long_proposal<R>(&self, propose: impl FnOnce(&mut QueueState) -> R) -> R {
         self.long_proposals.fetch_add(1, Ordering::AcqRel);
         let mut state = self.lock();
         let proposed = propose(&mut state);
-        // Flush on behalf of threads that skipped their own flush. The counter is decremented
-        // before unlocking, so that none of them is missed.
+        // Other threads skip flushing while a long proposal is in progress, so flush for them now.
+        // The counter is decremented before the queue is unlocked, so no skipped flush can be
+        // missed.
         state.flush();
         self.long_proposals.fetch_sub(1, Ordering::AcqRel);
         proposed
@@ -411,8 +416,8 @@ impl QueueState {
         self.elements = UncommittedElements::default();
         self.chain = Chain { term, number: self.chain.number + 1 };
         self.chain_state = ChainState::Valid;
-        // Start pacing immediately, or the first batch would take every command that was waiting
-        // for a leader.
+        // Apply backpressure immediately. Otherwise every command that was waiting for a leader
+        // would end up in the first batch.
         self.pacing = pacing::Pacing::new(self.log.backpressure());
         TermReadiness::Ready
     }
@@ -433,8 +438,8 @@ impl QueueState {
         self.chain.term == term && self.chain_state == ChainState::Valid
     }
 
-    /// Breaks the current chain and triggers all watches, because keys may be moving to another
-    /// queue.
+    /// Ends the current chain of dependent batches and invalidates all `WATCH`es, because keys may
+    /// be moving to another queue.
     pub fn break_chain(&mut self) {
         self.elements.clear_summaries();
         self.watches.raise_all();
@@ -547,9 +552,9 @@ impl QueueState {
         self.watches.remove(key, flag);
     }
 
-    /// Updates watches and blocked clients when two databases swap keyspaces. Watches on keys that
-    /// exist in either are triggered, while other watches and blocked clients follow their
-    /// database.
+    /// Updates watches and blocked clients after `SWAPDB`. A watch is triggered if its key exists
+    /// in either database. All other watches and blocked clients move to their database's new
+    /// keyspace.
     pub fn swap_watched(&mut self, one: &Keyspace, other: &Keyspace) {
         self.watches.swap_keyspaces(one, other);
         self.waiters.swap_keyspaces(one.number(), other.number());

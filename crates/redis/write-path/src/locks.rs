@@ -102,8 +102,8 @@ impl KeyLocks {
         self.held().any(|lock| lock.locked.has(hash(key)))
     }
 
-    /// Returns whether a lock protects the collection's elements from being removed, even though
-    /// its root may have expired or not been written yet.
+    /// Returns whether a lock protects the collection's elements from garbage collection. This
+    /// applies even if the collection's key has expired or has not been written yet.
     pub fn is_collection_locked(&self, id: CollectionId) -> bool {
         self.held().any(|lock| lock.collections.as_ref().is_none_or(|ids| ids.contains(&id)))
     }
@@ -130,8 +130,8 @@ impl KeyLocks {
         for lock in self.locks.iter_mut().filter(is_in_the_way) {
             (lock.is_awaited, count) = (true, count + 1);
         }
-        // Stop granting locks, or the command could starve because one key is always relocked
-        // before the other is free.
+        // A command that waits for several locks could starve if one of its keys is always locked
+        // again before the others are free. Stop granting new locks in that case.
         self.are_draining |= count > 1;
         count > 0
     }

@@ -14,8 +14,8 @@ pub struct ProposedBatch {
     pub number: BatchNumber,
     /// The effects to commit. There is always at least one.
     pub batch: Arc<WriteBatch>,
-    /// The chain of batches that this one was computed from, so that a log that rejects a batch can
-    /// reject its successors.
+    /// Identifies the chain of earlier batches whose writes this batch depends on. If the log
+    /// rejects a batch, it uses this to reject the dependent batches too.
     pub chain: Chain,
     /// How full the disk was when the batch's commands were accepted.
     pub fullness: DiskFullness,

@@ -17,22 +17,25 @@ use super::BatchError;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientId(pub u64);
 
-/// Metadata attached to a batch, which tells observers what its effects alone do not.
+/// Metadata attached to a batch. It gives observers information that they cannot derive from the
+/// batch's writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BatchNote {
     /// A keyspace event to publish once the batch commits.
     Event { class: KeyEvents, event: &'static str, database: Database, key: Box<[u8]> },
-    /// Elements of the large collection at this key changed, but its root record did not. This is
-    /// recorded only while the observer wants all changes.
+    /// Elements of the large collection at this key changed, but the key's own record did not. This
+    /// is recorded only while the observer wants all changes.
     Changed { keyspace: KeyspaceNumber, key: Box<[u8]> },
     /// Identifies a client that wrote the key and does not want to be notified of its own write.
     Author { client: ClientId, key: Box<[u8]> },
     /// The commands that reproduce a change on a replica. `operations` is the number of batch
     /// operations that preceded them.
     Described { keyspace: KeyspaceNumber, commands: EncodedCommands, operations: usize },
-    /// Marks an operation of the batch as already reproduced by the commands of a `Described` note.
+    /// Marks a batch operation as covered by the replication commands in a `Described` note, so
+    /// that it is not replicated separately.
     Covered { operation: usize },
-    /// Marks a [`BatchNote::Changed`] as already reproduced by the commands of a `Described` note.
+    /// Marks a [`BatchNote::Changed`] as covered by the replication commands in a `Described` note,
+    /// so that it is not replicated separately.
     CoveredElements,
     /// A change cannot be expressed as commands, so replicas need a new snapshot.
     Undescribed,

@@ -16,8 +16,9 @@ const WORTH_REPLACING: usize = 4 << 10;
 #[cfg(any(test, feature = "simulation"))]
 const WORTH_REPLACING: usize = 1;
 
-/// Maximum total size of a batch's change descriptions, in bytes. It needs its own limit because a
-/// script can modify one value many times.
+/// Maximum total size of the replication commands attached to a batch, in bytes. They need a
+/// separate limit, because a script that modifies one value many times produces many commands but
+/// few records.
 const MAX_DESCRIBED: usize = 256 << 20;
 
 /// A position in the open batch to which it can be rolled back.
@@ -81,9 +82,10 @@ impl QueueState {
         self.notify_key_written(keyspace, key, WakeReason::Any);
     }
 
-    /// Stages an effect of the transaction whose operations start at index `first`. Where possible,
-    /// a large value replaces the transaction's earlier write to the key, so that a bitmap modified
-    /// a hundred times is written once.
+    /// Adds a write to the open batch for the transaction whose operations start at index `first`.
+    ///
+    /// Where possible, a large value overwrites the transaction's earlier write to the same key. A
+    /// bitmap that is modified a hundred times is then written only once.
     #[inline(always)]
     pub fn stage_in_transaction(
         &mut self,
@@ -173,13 +175,15 @@ impl QueueState {
         }
     }
 
-    /// Marks the last effect as already reproduced by a change description.
+    /// Marks the last write as covered by replication commands, so that it is not replicated
+    /// separately.
     pub fn mark_last_described(&mut self) {
         let last = self.open.batch.len().checked_sub(1);
         self.open.notes.extend(last.map(|operation| BatchNote::Covered { operation }));
     }
 
-    /// Marks a collection's changed elements as already reproduced by a change description.
+    /// Marks a collection's changed elements as covered by replication commands, so that they are
+    /// not replicated separately.
     pub fn mark_elements_described(&mut self) {
         self.open.notes.push(BatchNote::CoveredElements);
     }
@@ -188,7 +192,8 @@ impl QueueState {
     /// ordered after all uncommitted changes, and the caller must flush the queue.
     pub fn describe_unwritten(&mut self, keyspace: KeyspaceNumber, commands: EncodedCommands) {
         if self.open.batch.is_empty() && self.observed.is_recording() {
-            // The change stream record needs a non-empty batch to travel in.
+            // An empty batch is never proposed, so add a placeholder to ensure that the change is
+            // recorded in the change stream.
             self.stage_change_stream_head();
         }
         if !self.open.batch.is_empty() {

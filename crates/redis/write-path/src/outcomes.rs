@@ -61,7 +61,7 @@ pub enum BatchError {
 }
 
 impl BatchError {
-    /// Converts this failure into the error reported to later writes, which it prevents.
+    /// Returns the error to report for later writes that fail because of this failure.
     pub fn for_later_writes(self) -> BatchError {
         match self {
             BatchError::Unknown(cause) => BatchError::Fenced(cause),

@@ -59,8 +59,9 @@ impl QueueState {
     pub(super) fn should_throttle(&mut self) -> bool {
         let Some((effects, bytes)) = self.pacing.max_batch else { return false };
         let batch = &self.open.batch;
-        // Keep throttling while a command is waiting. Proposing a batch frees capacity without
-        // waking that command, so newer commands would otherwise starve it.
+        // Keep throttling new commands while an older one is waiting. Proposing a batch frees
+        // capacity but does not wake the waiting command, so newer commands could otherwise starve
+        // it.
         self.pacing.has_waiting = (self.pacing.has_waiting && !self.in_flight.is_empty())
             || batch.len() >= effects
             || (!batch.is_empty() && batch.bytes() >= bytes)

@@ -18,8 +18,8 @@ use super::{
 const MAX_BATCH_EFFECTS: usize = 8192;
 /// Size in bytes at which the open batch is proposed, even if more commands are waiting.
 const MAX_BATCH_BYTES: u64 = 2 << 20;
-/// Number of copies of each change description: in its note, in a change stream record, and in the
-/// batch.
+/// Number of in-memory copies of each replication command: one in a `BatchNote`, one in a change
+/// stream record, and one in the batch.
 const DESCRIPTION_COPIES: u64 = 3;
 /// Number of bytes in flight at which a queue temporarily stops accepting writes, because effects
 /// stay in memory until their batch completes.
@@ -69,8 +69,8 @@ impl QueueState {
         let gathered = self.open.batch.len();
         match self.in_flight.back() {
             Some(_) if self.is_paced() => false,
-            // A batch that is smaller than the previous one waits for it, and keeps collecting
-            // writes.
+            // If the open batch is smaller than the last batch in flight, let it keep collecting
+            // writes until that batch completes.
             Some(last) => self.in_flight.len() < window && gathered >= last.operations,
             None => {
                 let Gathering { expected, until } = self.gathering;
@@ -173,7 +173,8 @@ impl QueueState {
             if batch.len() > operations
                 && batch.operation(batch.len() - 1).keyspace != CHANGES.number
             {
-                // The recorder moved the last effect, so the indexes into the batch are stale.
+                // Adding the change stream records moved the last operation, so saved indexes into
+                // the batch are stale.
                 overlay.clear();
                 self.elements.invalidate_key_order();
             }
@@ -236,8 +237,9 @@ impl QueueState {
     }
 }
 
-/// Returns the newest in-flight effect on the head of the change stream. Only the last three
-/// operations of a batch are searched, because at most one value and a stamp follow the head.
+/// Returns the newest in-flight write to the record that marks the end of the change stream. Only
+/// the last three operations of each batch are searched, because at most two operations can follow
+/// that write.
 fn head_in_flight(in_flight: &VecDeque<InFlight>, shard: ShardId) -> Option<Effect<'_>> {
     in_flight.iter().rev().find_map(|flying| {
         let batch = &flying.proposed.batch;
@@ -249,9 +251,11 @@ fn head_in_flight(in_flight: &VecDeque<InFlight>, shard: ShardId) -> Option<Effe
     })
 }
 
-/// Strips the change stream records from a batch so that a full disk can accept it, or returns
-/// `None` if `claim` would not allow that. The result keeps the first `operations` effects and
-/// removes the stream's head, which interrupts the change stream.
+/// Returns a copy of the batch without its change stream records, so that it can still be written
+/// on a full disk. Returns `None` if `claim` would not allow the write anyway.
+///
+/// The copy keeps the first `operations` operations and deletes the change stream's head record,
+/// which interrupts the stream.
 fn without_records(
     batch: &WriteBatch,
     operations: usize,

@@ -264,8 +264,8 @@ impl WriteQueues {
     }
 }
 
-/// The set of queues that the replies of one worker iteration depend on, which includes every queue
-/// that it wrote to.
+/// The write queues that a worker's replies depend on during one event loop iteration. This
+/// includes every queue that the worker wrote to.
 #[derive(Debug, Default)]
 pub struct TouchedQueues {
     /// A bitset with one bit per queue.

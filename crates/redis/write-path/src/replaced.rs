@@ -1,6 +1,8 @@
-//! An undo log for the operations of earlier requests that the current request has overwritten in
-//! the open batch. It lets one request be rolled back even though many requests share a single
-//! operation for a block.
+//! An undo log for operations that the current request has overwritten in the open batch.
+//!
+//! When several requests modify the same block of a collection, they share one batch operation.
+//! Saving its previous contents allows the current request to be rolled back without losing the
+//! earlier requests' changes.
 
 use aryavarth::WriteBatch;
 

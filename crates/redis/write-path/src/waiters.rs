@@ -300,8 +300,9 @@ impl Waiters {
         !self.written.is_empty() && !self.is_interrupted
     }
 
-    /// Returns whether commands blocked on `key` must run before others may use it, because serving
-    /// them was interrupted. `None` means any key.
+    /// Returns whether clients blocked on `key` must be served before other commands may use it.
+    /// This is the case if an earlier pass over the blocked clients was interrupted. `None` stands
+    /// for any key.
     pub fn have_priority_on(&self, keyspace: KeyspaceNumber, key: Option<&[u8]>) -> bool {
         if !self.is_interrupted {
             return false;

@@ -57,8 +57,8 @@ pub struct Watches {
 
 impl Watches {
     pub fn add(&mut self, keyspace: KeyspaceNumber, key: &[u8], flag: &WatchFlag) {
-        // No request is running, so nothing can be rolled back and the list of raised flags can be
-        // cleared. Otherwise, writes that need no batch could make it grow indefinitely.
+        // No request is running, so nothing can be rolled back. Clear the rollback list now,
+        // because writes that need no batch could otherwise make it grow indefinitely.
         self.commit_raised_flags();
         let by_key = self.by_keyspace.entry(keyspace).or_default();
         match by_key.get_mut(key) {
@@ -118,8 +118,8 @@ impl Watches {
         self.raised.truncate(kept);
     }
 
-    /// Makes the raised flags permanent. Called once the writes so far can no longer be rolled
-    /// back.
+    /// Makes all triggered watches final. Called once the writes that triggered them can no longer
+    /// be rolled back.
     pub fn commit_raised_flags(&mut self) {
         self.raised.clear();
     }

@@ -122,8 +122,8 @@ impl RunningSearch<'_> {
         RunningSearch { deadline: after(self.call.began, timeout), ..self }
     }
 
-    /// Removes the time and memory limits. For work that only a shutdown or its own client may
-    /// abort, and whose memory is freed by other threads.
+    /// Removes the time and memory limits. Use this for work that may be aborted only by a shutdown
+    /// or by its own client, and whose memory is freed on other threads.
     pub fn without_limits(self) -> Self {
         RunningSearch { deadline: None, deadline_if_awaited: None, memory: None, ..self }
     }
@@ -189,8 +189,8 @@ impl RunningSearch<'_> {
             if reading.index().corruption().is_none()
                 && (found.is_ok() || reading.index().verify().is_ok())
             {
-                // Report an exceeded limit even if the search succeeded, because it may have
-                // mistaken the failure for a missing value.
+                // Report an exceeded limit even if the search succeeded, because the search may
+                // have treated the resulting error as a missing value.
                 let found = self.refusal.get().map_or(found?, |it| Err(it.clone().into()));
                 return found.map_err(|it| self.failed_read.take().unwrap_or(it.into()));
             }

@@ -17,7 +17,8 @@ use aryavarth_query::{CursorOptions, MAX_CURSORS, Row, SearchResults, write_rows
 use aryavarth_resp::Reply;
 use parking_lot::Mutex;
 
-/// All cursors together may use 1/n of the client memory limit, in addition to that limit.
+/// All cursors together may use `1 / MEMORY_DIVISOR` of the client memory limit. This memory does
+/// not count against that limit.
 const MEMORY_DIVISOR: usize = 2;
 /// How long an idle cursor is kept if its index is not defined, which allows for a transaction that
 /// has not committed the index yet.
@@ -155,9 +156,11 @@ impl Cursors {
     }
 }
 
-/// Chooses the cursors to evict so that `new` fits within `limit` bytes. It picks the least
-/// recently used cursors of users who hold more memory than the new cursor's owner would, and
-/// returns `None` if that is not enough.
+/// Chooses the cursors to evict so that `new` fits within `limit` bytes, or returns `None` if it
+/// cannot fit.
+///
+/// Cursors are taken only from users who hold more memory than the owner of `new` would, least
+/// recently used first.
 fn displaced_by(
     open: &BTreeMap<CursorName, Open>,
     new: &Open,

@@ -209,8 +209,8 @@ impl Indexer {
         Arc::new(LiveIndex::new(definition, graphs, Usage::new(&self.totals), changes, storage))
     }
 
-    /// Removes an index unless a search is still using it, in which case the search would miss
-    /// changes.
+    /// Removes an index unless a search is still using it. A removed index receives no more
+    /// changes, so that search would see stale data.
     pub(crate) fn remove(&self, id: u128) {
         let _changing = self.changing.lock();
         let mut indexes = self.indexes.write();

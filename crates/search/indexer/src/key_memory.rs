@@ -11,7 +11,7 @@ use aryavarth_base::heap::HeapMeter;
 use aryavarth_query::{SearchBudget, SearchError};
 use parking_lot::{Mutex, MutexGuard};
 
-/// Indexing one key may use 1/n of `search-max-memory`.
+/// Indexing one key may use `1 / SHARE` of `search-max-memory`.
 const SHARE: usize = 4;
 /// Minimum per-key memory limit in bytes. With a very low `search-max-memory`, the whole index
 /// fails rather than individual keys.

@@ -16,8 +16,8 @@ use crate::key_memory::KeyMemory;
 const MAX_BACKLOG: usize = 4096;
 /// Estimated indexing lag above which an index throttles writes to the keys that it covers.
 const MAX_LAG: Duration = Duration::from_millis(500);
-/// Minimum duration of backpressure. It expires after at most `LONGEST_SPAN` unless it is renewed,
-/// so a stalled index does not throttle writers.
+/// Minimum time for which writers are throttled. Throttling ends after at most `LONGEST_SPAN`
+/// unless it is renewed, so a stalled index cannot block writers forever.
 const SHORTEST_SPAN: Duration = Duration::from_millis(50);
 const LONGEST_SPAN: Duration = Duration::from_secs(1);
 

@@ -1,7 +1,7 @@
 //! Intersects a sorted batch of document numbers with the blocks of a term's posting list.
 
-/// A lookup table is worthwhile if the documents make up at least 1/n of the number range that they
-/// span.
+/// A lookup table is worthwhile if the documents cover at least `1 / DENSE` of the range of
+/// document numbers that they span.
 const DENSE: usize = 32;
 /// Number of documents in one of tantivy's posting blocks.
 const BLOCK: usize = 128;
@@ -13,9 +13,9 @@ pub(crate) struct BatchIntersector<'d> {
     base: u32,
     /// The index in `documents` of the first document after the blocks processed so far.
     next: usize,
-    /// Maps each document number, relative to the first, to its index in `documents`, with a final
-    /// entry for numbers out of range. The table avoids the branch mispredictions of merging two
-    /// dense lists.
+    /// A lookup table from document number (relative to the first document) to index in
+    /// `documents`. Its last entry handles numbers that are out of range. For dense lists, lookups
+    /// avoid the branch mispredictions of a merge.
     table: Vec<u16>,
     shared: [(u32, u32); BLOCK],
 }

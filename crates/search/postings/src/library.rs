@@ -1,6 +1,8 @@
-//! Opens tantivy's postings reader on this crate's segment files. Tantivy exposes the reader only
-//! through a complete index in a directory, so this module emulates one with a single field and a
-//! single segment whose other components are empty.
+//! Opens tantivy's postings reader on this crate's segment files.
+//!
+//! Tantivy exposes that reader only through a complete index. This module therefore emulates an
+//! index directory with one field and one segment, and supplies empty files for the components that
+//! we do not use.
 
 use std::io::{self, Write};
 use std::path::Path;

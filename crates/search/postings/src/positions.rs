@@ -5,7 +5,8 @@ use tantivy::positions::PositionReader;
 /// Number of positions per document that the branch-free fast path handles. Few documents have
 /// more.
 const WINDOW: usize = 4;
-/// A block's positions are decoded in bulk if it contains at most this many per requested document.
+/// Decode all term positions in a block at once if there are at most this many per requested
+/// document.
 const DECODED_TOGETHER: usize = 64;
 
 #[derive(Default)]

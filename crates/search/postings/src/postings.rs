@@ -16,11 +16,11 @@ use crate::segment::Segment;
 pub struct Postings<'l> {
     source: Source<'l>,
     base: u32,
-    /// An exclusive range of document numbers known not to contain the term, which avoids reopening
-    /// a rare term's postings for every batch.
+    /// An exclusive range of document numbers that are known not to contain the term. For a rare
+    /// term, this avoids reopening the posting list for every batch of documents.
     gap: Cell<(u32, u32)>,
-    /// The block at which reading positions resumes for the next batch, as its lowest possible
-    /// document number and the number of positions before it.
+    /// Where to resume reading term positions for the next batch of documents. Holds the block's
+    /// lowest possible document number and the number of positions before that block.
     last_block: Cell<(u32, u64)>,
 }
 

@@ -10,8 +10,8 @@ use crate::error::Result;
 pub const CHECK_INTERVAL: usize = 1000;
 /// Number of bytes that one unit of work copies or compares.
 pub const BYTES_PER_WORK_UNIT: usize = 256;
-/// Maximum number of work units in a slice that is sorted directly, without being split to allow
-/// budget checks.
+/// Maximum cost, in work units, of a slice that is sorted in one call. Larger slices are split so
+/// that the budget can be checked in between.
 const MAX_UNSPLIT_SORT_UNITS: usize = 4096;
 
 /// Selects which fields of a hash to read. A JSON document is always read in full.
@@ -28,8 +28,10 @@ pub trait SearchBudget {
     /// within the limit. Once a call has failed, all later calls fail too.
     fn reserve(&self, bytes: usize) -> Result<()>;
 
-    /// Charges units of work, and must be called wherever a client controls the amount. Every
-    /// [`CHECK_INTERVAL`] units, it checks the memory limit and, for a search, the timeout. Once a
+    /// Charges `units` of work to the budget. Call this wherever the amount of work depends on
+    /// client input.
+    ///
+    /// The memory limit and any search timeout are checked every [`CHECK_INTERVAL`] units. Once a
     /// call has failed, all later calls fail too.
     fn spend(&self, _units: usize) -> Result<()> {
         self.reserve(0)

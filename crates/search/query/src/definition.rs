@@ -46,8 +46,8 @@ impl Definition {
         Definition::check_length(words.args())?;
         let parse = || {
             let schema = Arc::new(Schema::parse(words.args())?);
-            // Try creating each empty vector index here, where a panic is caught, because every
-            // node later does so without that protection.
+            // Create each vector index once as a test. A panic is caught here, but not later when
+            // every node creates the same index.
             for field in &schema.fields {
                 if let FieldKind::Vector(vector) = field.kind {
                     VectorIndex::new(vector.shape);

@@ -143,8 +143,8 @@ impl<'m> ContentReader<'m> {
             let mut budget = WorkBudget::new(&mut grant).with_steps_left(self.steps.get());
             let found = path.select_with_budget(root, &mut budget);
             let left = budget.steps_left();
-            // Charge for the steps used, because a short path never triggers a time check but a
-            // request can contain many such paths.
+            // Charge the steps to the search budget. One short JSON path never triggers a timeout
+            // check on its own, but a request can contain many of them.
             self.memory.spend(self.steps.replace(left).saturating_sub(left) / 16)?;
             found.map_err(|error| error.to_string())
         });
@@ -312,8 +312,8 @@ impl Document {
         let content = content.ok_or_else(|| "the key is too large".to_owned());
         let document = content
             .and_then(|it| Document::from_reader(schema, key, &ContentReader::new(it, memory)));
-        // Check the memory limit again, because hitting it earlier may have looked like a missing
-        // value or a false filter.
+        // Check the memory limit again. If it was hit during extraction, the error may have been
+        // mistaken for a missing value or a non-matching filter.
         memory.reserve(0)?;
         document
     }

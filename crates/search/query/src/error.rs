@@ -24,7 +24,7 @@ pub enum SearchError {
     Limit { what: &'static str, most: usize },
     #[error("{}", aryavarth_resp::SEARCH_TIMEOUT)]
     Timeout,
-    /// The parser has panicked on a definition.
+    /// The parser panicked while parsing an index definition.
     #[error("{}", aryavarth_base::containment::Panicked)]
     Panicked,
     /// The [`Host`](crate::Host) aborted the search. The message starts with an error code.

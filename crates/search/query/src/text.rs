@@ -63,9 +63,10 @@ impl Language {
         self.0
     }
 
-    /// Returns whether the language is written without spaces between words. If so, each ideograph
-    /// is indexed as a word and a query word becomes a phrase, which avoids the need for a
-    /// dictionary.
+    /// Returns whether the language is written without spaces between words.
+    ///
+    /// In such a language, each ideograph is indexed as its own word, and a query word is searched
+    /// as a phrase of ideographs. This avoids the need for a dictionary.
     fn lacks_spaces(self) -> bool {
         self.name() == "chinese"
     }

@@ -7,8 +7,8 @@ use aryavarth_query::schema::{Field, FieldKind, FieldNumber};
 /// The column that holds each document's encoded [`DocumentMetadata`].
 pub const ENTRIES: usize = 0;
 pub const KEYS: usize = 1;
-/// The column for words and tags that are too long to be terms. Each is stored as its hash, its
-/// length as a `u32`, and its text.
+/// The column for words and tags that are too long to store in the term dictionary. Each is stored
+/// as its hash, its length as a `u32`, and its text.
 pub const LONG_TERMS: usize = 2;
 
 /// Returns the column that holds a field's values: numbers, longitude and latitude pairs, or vector

@@ -9,8 +9,8 @@ use diskann_vector::distance::{self, Distance};
 
 use crate::Metric;
 
-/// Size in bytes of a code's header, which holds the scale, the norm of the residual and the sum of
-/// the squared digits.
+/// Size in bytes of a quantized vector's header, which holds the scale factor, the norm of the
+/// quantization error and the sum of the squared components.
 const HEADER: usize = 12;
 /// Allowance for floating-point error, relative to the product of the norms. The inner product
 /// kernel rounds its sum to `f32`.
@@ -74,7 +74,7 @@ impl Quantizer {
         HEADER + self.dimensions
     }
 
-    /// Returns roughly how many codes can be compared in one millisecond.
+    /// Returns roughly how many quantized vectors can be compared in one millisecond.
     pub fn comparisons_per_millisecond(&self) -> usize {
         6_000_000 / (self.dimensions + 200)
     }
@@ -83,8 +83,8 @@ impl Quantizer {
         quantize(&mut self.widen(vector), self.length(), row);
     }
 
-    /// Returns the distance used for building the graph, which is a squared metric because pruning
-    /// requires one. Returns `None` if both codes represent the same vector.
+    /// Returns the distance used for building the graph, or `None` if both quantized vectors are
+    /// identical. The distance is squared, as the pruning algorithm requires.
     #[inline]
     pub fn construction_distance(
         &self,
@@ -95,7 +95,8 @@ impl Quantizer {
         if a.squares == b.squares && a.scale == b.scale && digits == f64::from(a.squares as f32) {
             return None;
         }
-        // The scale of a tiny vector rounds to zero, so its digits do not matter.
+        // The scale factor of a tiny vector rounds to zero, so its quantized components do not
+        // matter.
         if a.scale == 0.0 && b.scale == 0.0 {
             return None;
         }
@@ -104,8 +105,9 @@ impl Quantizer {
         let separation = match self.metric {
             Metric::Cosine => 1.0 - product,
             Metric::L2 => squared(),
-            // For inner products, use the distance after inversion in the unit sphere. This makes
-            // long vectors, which have the largest products, neighbors of each other.
+            // For the inner product metric, measure distances after mapping each vector `v` to
+            // `v / |v|²`. This moves long vectors, which have the largest inner products, close to
+            // each other in the graph.
             Metric::InnerProduct => squared() / (a.squared_norm() * b.squared_norm()),
         };
         Some((separation as f32).clamp(f32::MIN_POSITIVE, f32::MAX))
@@ -132,7 +134,7 @@ impl Quantizer {
     }
 }
 
-/// Whether a code must be normalized to unit length.
+/// Whether a quantized vector must be normalized to unit length.
 #[derive(Clone, Copy, PartialEq)]
 enum Length {
     Unit,
@@ -143,7 +145,7 @@ fn squared_norm(values: &[f64]) -> f64 {
     values.iter().map(|value| value * value).sum()
 }
 
-/// Writes the code of `values` to `row`, and leaves the residual in `values`.
+/// Quantizes `values` into `row`, and leaves the quantization error in `values`.
 fn quantize(values: &mut [f64], length: Length, row: &mut [i8]) {
     let (header, digits) = row.split_at_mut(HEADER);
     let peak = values.iter().fold(0.0, |peak: f64, value| peak.max(value.abs()));
@@ -172,8 +174,8 @@ struct Approximation {
     residual: f64,
 }
 
-/// A quantized query vector. Its residual is quantized as a second code, which halves the width of
-/// the distance bounds.
+/// A quantized query vector. Its quantization error is itself quantized and kept, which halves the
+/// width of the distance bounds.
 pub(crate) struct Query {
     coder: Quantizer,
     first: Vec<i8>,

@@ -65,8 +65,8 @@ impl VectorIndex {
                 continue;
             }
             let node = old.remove(&fingerprint).unwrap_or_else(|| self.add(fingerprint));
-            // Encode the vector even if its fingerprint is known, so that a fingerprint collision
-            // can only affect edges.
+            // Quantize the vector even if a node with the same fingerprint exists. A fingerprint
+            // collision can then affect only the graph's edges, never the stored vector.
             let coder = self.nodes().coder;
             coder.encode(vector, self.nodes_mut().assign(node, document));
         }

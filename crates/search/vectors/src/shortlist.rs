@@ -8,7 +8,7 @@ use crate::code::Query;
 use crate::nodes::Nodes;
 use crate::{Candidate, VectorError, VectorQuery};
 
-/// The number of codes that are preloaded together.
+/// The number of quantized vectors that are prefetched together.
 const BATCH: usize = 16;
 
 #[derive(Clone, Copy)]

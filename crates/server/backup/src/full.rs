@@ -101,8 +101,9 @@ pub fn maintain_backups(
             catalog.contiguous_log_parts(number, full.position, u64::MAX),
             Err(Error::Gap { .. })
         );
-        // A split requires a new full backup. As long as restores depend on one from before the
-        // split, the other half of the shard cannot recover from a gap in its log.
+        // A shard split requires a new full backup. A backup from before the split covers both
+        // halves, so while restores still use it, the other half cannot recover from a gap in its
+        // log by taking its own backup.
         let was_split = catalog.log(number).last().is_some_and(|it| it.slots != full.slots);
         !has_gap && !was_split && now < full.time + schedule.every.as_millis() as u64
     };

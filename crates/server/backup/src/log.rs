@@ -84,8 +84,8 @@ impl LogShipper {
         let before_step = self.newest.map(|newest| newest.until).filter(|until| *until > time);
         let mut bytes = Vec::new();
         let mut reads = 0;
-        // A part that is closed early cannot claim to cover its last millisecond, because more
-        // changes with that timestamp may follow.
+        // When a log part is closed early, more changes with its last timestamp may still follow,
+        // so it must not be marked as complete for that millisecond.
         let cut =
             |part: LogPart| LogPart { until: time.min(part.last.time.saturating_sub(1)), ..part };
         loop {

@@ -67,7 +67,7 @@ pub struct FullBackup {
 /// A marker object whose presence shows that a one-off backup is complete.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct CompletionMarker {
-    /// Timestamp of the newest full backup that the seal covers, in Unix milliseconds.
+    /// Timestamp of the newest full backup that this marker covers, in Unix milliseconds.
     pub time: u64,
     pub fulls: u64,
 }

@@ -39,8 +39,8 @@ impl OneOffBackup {
         PieceWriter::begin(&self.archive, shard, began)
     }
 
-    /// Deletes the pieces left by failed attempts and writes the seal, which makes the backup
-    /// restorable. Returns the backup's timestamp.
+    /// Deletes the objects left by failed attempts and writes the completion marker, which makes
+    /// the backup restorable. Returns the backup's timestamp.
     pub fn seal(&self) -> Result<u64> {
         let catalog = self.archive.catalog()?;
         catalog
@@ -77,8 +77,8 @@ impl Catalog {
         self.logs.is_empty()
     }
 
-    /// Returns the timestamp and the per-shard full backups of a one-off backup. Fails if the seal
-    /// or any full backup is missing.
+    /// Returns the timestamp and the per-shard full backups of a one-off backup. Fails if the
+    /// completion marker or any full backup is missing.
     pub(crate) fn sealed_backups(&self) -> Result<(u64, Vec<FullBackup>)> {
         let seal = self.seal.ok_or(Error::Incomplete("it is running, or was interrupted"))?;
         let fulls =

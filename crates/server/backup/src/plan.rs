@@ -121,8 +121,8 @@ impl RestorePlan {
             steps.push(RestoreStep::Log { after: full.position, parts });
             for (shard, log) in catalog.logs.iter().filter(|(it, _)| **it > full.attempt.shard) {
                 let slots = log[0].slots;
-                // Replay a child shard only if its slots are not covered yet. At the target time,
-                // its parent may still have owned them.
+                // Replay the log of a shard created by a split only if its slots are not covered
+                // yet. At the target time, the original shard may still have owned those slots.
                 if full.slots.contains(slots)
                     && slots.first_uncovered(reached.iter().copied()).is_some()
                 {

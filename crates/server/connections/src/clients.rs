@@ -43,8 +43,10 @@ pub use subscriptions::{
 };
 use tokio::sync::Notify;
 
-/// Client name prefix that marks a connection as cluster-aware. This is useful because client
-/// libraries give all their connections the same name, but fetch the slot map on only one of them.
+/// A connection whose name starts with this prefix is treated as cluster-aware.
+///
+/// Client libraries fetch the slot map on only one of their connections, so the others cannot be
+/// recognized by their commands. They do, however, give all connections the same name.
 const CLUSTER_CLIENT: &str = "cluster-client";
 
 /// Where a connection comes from.

@@ -91,7 +91,7 @@ pub struct Session {
     read_at: Option<Duration>,
     /// Latency information for the request that is being forwarded to another node.
     forwarded: Option<TimedRequest>,
-    /// The cluster conditions that the next command has waited for so far.
+    /// Records what the pending command has already waited for, such as a leader or a disk read.
     waiting: CommandWaitState,
     /// Set while the client is blocked waiting for a key to be written.
     key_wait: Option<BlockedOnKeys>,
@@ -106,7 +106,7 @@ pub struct Session {
     tunnel: Option<Tunnel>,
     /// On the leader, whether this client is tunneled through a follower.
     is_tunnelled: bool,
-    /// Whether the client is the console, which does not follow `MOVED`.
+    /// Whether the client is the web console, which cannot follow `MOVED` redirects.
     is_console: bool,
     /// Whether to close the connection after its last reply.
     closing: bool,

@@ -172,9 +172,11 @@ fn read(
     })
 }
 
-/// Commits a head record for a shard's change stream, so that consumers have a valid starting
-/// position. Returns `false` without committing if all keys are locked, as they are during
-/// `SWAPDB`. In either case, a subsequent commit wakes the consumer thread.
+/// Commits an initial record to a shard's change stream, so that consumers have a valid starting
+/// position.
+///
+/// Returns `false` without committing if all keys are locked, as they are during `SWAPDB`. In
+/// either case, a subsequent commit wakes the consumer thread.
 pub(crate) fn commit_stream_head(data: &Data, shard: ShardId) -> Result<bool, CommandError> {
     let mut state = data.lock_queue(QueueId::from_shard(shard));
     if state.locks().are_all_keys_locked() {

@@ -180,8 +180,8 @@ fn server() -> Arc<Server> {
         .0
 }
 
-/// Checks that the output consists of replies and, if the server has read the whole script, that
-/// there is one for each request.
+/// Checks that the output consists of valid replies. If the server has read all of the input, also
+/// checks that there is one reply per request.
 fn check_output(script: &ClientTraffic, output: &[u8], is_whole: bool) {
     let shown = || (script.bytes.escape_ascii().to_string(), output.escape_ascii().to_string());
     let (replies, end) = parse::count_replies(output);

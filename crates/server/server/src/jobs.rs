@@ -202,8 +202,8 @@ impl Jobs {
         self.open.latest_for_client(client)
     }
 
-    /// Prepares a job that finishes a command. Its reply or its error goes to the session's client.
-    /// `bytes` is the length of its request.
+    /// Prepares a background job that completes a command and sends the reply or error to the
+    /// session's client. `bytes` is the size of the request.
     pub(crate) fn prepare(
         &self,
         data: &Data,

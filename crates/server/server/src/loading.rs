@@ -102,7 +102,8 @@ impl LoadingState {
         if new == ClientAccess::None {
             self.refuses_clients.store(true, Ordering::Relaxed);
         }
-        // The view changes last, so that the writes which have waited for it are treated as usual.
+        // Update this flag before switching the key view. Switching the view releases waiting
+        // writes, which must not be rejected because of a stale flag.
         self.is_replacing.store(new != ClientAccess::Full, Ordering::Relaxed);
         if old.is_incomplete() && !new.is_incomplete() {
             self.end();

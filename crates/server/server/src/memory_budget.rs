@@ -36,25 +36,28 @@ const MARGIN: u64 = 12 << 20;
 const CACHE_MARGIN: u64 = 16 << 20;
 /// Bytes that the process needs in addition to the index while it opens the store.
 const PROCESS: u64 = 24 << 20;
-/// The index, the files and the clients may each always use 1/n of the memory.
+/// Divisor for the guaranteed share of memory. The index, the in-memory files and the clients may
+/// each always use the total memory divided by this number.
 const LEAST_PART: u64 = 16;
-/// Clients use at most 1/n of the memory, and so do the old versions that a snapshot keeps.
+/// Clients may use at most the total memory divided by this number. The same limit applies to the
+/// old record versions that a snapshot retains.
 const CLIENTS_PART: u64 = 4;
-/// Each buffer used by the store's background work takes at most 1/n of the memory.
+/// Each buffer for the store's background work is limited to the total memory divided by this
+/// number.
 const BUFFER_PART: u64 = 32;
-/// The log between two checkpoints is limited to 1/n of the memory, because recovery needs memory
-/// for every deletion since the last checkpoint.
+/// The log written between two checkpoints is limited to the total memory divided by this number,
+/// because recovery needs memory for every deletion since the last checkpoint.
 const REPLAY_PART: u64 = 2;
 /// Bytes of disk space per checkpoint entry, including the margin that compaction reserves for it.
 const CHECKPOINT_ENTRY: u64 = 12;
 /// No limit is placed on live records while the free space exceeds the size of the log by at least
 /// this many bytes.
 const FAR: u64 = 1 << 30;
-/// 1/n of a volume is set aside for garbage and the space reserve. With less, compaction would
+/// One fifth of a volume is set aside for garbage and reserved space. With less, compaction would
 /// spend most of its time copying live records.
 const GARBAGE_PART_OF_VOLUME: u64 = 5;
-/// 1/n of the in-memory file budget is set aside for garbage and the space reserve. This is less
-/// than on disk, because copying in memory is cheap.
+/// One seventh of the in-memory file budget is set aside for garbage and reserved space. This is
+/// less than on disk, because compaction is cheap in memory.
 const GARBAGE_PART_OF_MEMORY: u64 = 7;
 
 /// A point-in-time measurement of the process's memory and its store. Sizes are in bytes.
@@ -86,7 +89,8 @@ pub(crate) struct FileUsage {
     /// Total size of all files on the store's tmpfs, including those of other programs, or `None`
     /// if the store is not on a tmpfs.
     pub on_tmpfs: Option<u64>,
-    /// By how much the files and their free space exceed the previous [`MemoryBudget::files`].
+    /// Number of bytes by which the in-memory files, plus the space still available to them, exceed
+    /// the previous [`MemoryBudget::files`] limit.
     pub excess: u64,
 }
 
@@ -101,11 +105,11 @@ impl FileUsage {
 pub(crate) struct MemoryBudget {
     /// The limit for all clients, unless `maxmemory-clients` is set.
     pub clients: u64,
-    /// The limit of [`FileUsage::total`].
+    /// Maximum total size of the in-memory files, as measured by [`FileUsage::total`].
     pub files: u64,
     /// The memory for the record cache and the page cache together.
     pub caches: u64,
-    /// The limits of the index and of the live records.
+    /// The size limits for the index and for live records.
     pub room: MachineLimits,
 }
 
@@ -158,8 +162,8 @@ impl BudgetPlanner {
 }
 
 impl MemoryMeasurement {
-    /// Measures the process, as if it had an empty store and no clients. This reads several files
-    /// of the kernel, which is a noticeable part of an idle server's work.
+    /// Measures the process's memory, leaving the store and client statistics empty. This reads
+    /// several kernel files, which accounts for a noticeable share of an idle server's CPU time.
     pub fn measure_process() -> MemoryMeasurement {
         MemoryMeasurement {
             usable: process::usable_memory(),
@@ -169,18 +173,19 @@ impl MemoryMeasurement {
         }
     }
 
-    /// Returns the limit of [`FileUsage::total`].
+    /// Returns the maximum total size of the in-memory files, as measured by [`FileUsage::total`].
     pub fn file_limit(&self) -> u64 {
         let Some(files) = self.files else { return u64::MAX };
-        // After a crash, the index needs about half of its size again while the store opens.
+        // Reserve an extra 50% of the index's size, which is needed to rebuild the index after a
+        // crash.
         let withheld = margin(self.usable) + self.stats.index_bytes / 2 + self.for_large_commands();
         let fitting = files.total().saturating_add(self.free()).saturating_sub(withheld);
         let of_others = files.total().saturating_sub(self.log_in_memory());
         fitting.max(of_others + self.usable / LEAST_PART)
     }
 
-    /// Returns how many bytes the files must leave free, in addition to the margin, for
-    /// [`client_limit`](Self::client_limit) to cover the recent demand.
+    /// Returns the extra bytes to withhold from in-memory files, so that
+    /// [`client_limit`](Self::client_limit) is high enough for the large commands seen recently.
     fn for_large_commands(&self) -> u64 {
         let fits_into_margin = self.demand <= self.usable / LEAST_PART;
         if fits_into_margin { 0 } else { (self.demand / 2 * 3).saturating_sub(self.clients) }
@@ -203,7 +208,8 @@ impl MemoryMeasurement {
     fn free(&self) -> u64 {
         let left = self.left.unwrap_or(u64::MAX);
         let Some(files) = self.files else { return left };
-        // A restarted container is not charged for the files of its predecessor, but its pod is.
+        // After a container restart, existing tmpfs files no longer count toward the container's
+        // memory usage. They still count toward the pod's, so they must be included here.
         let on_tmpfs = files.on_tmpfs.unwrap_or(0).min(self.stats.log_bytes);
         left.min(self.usable.saturating_sub(self.anonymous + on_tmpfs))
     }
@@ -223,7 +229,8 @@ impl MemoryMeasurement {
     fn cache_limit(&self) -> u64 {
         let Some(left) = self.left else { return u64::MAX };
         if self.log_in_memory() > 0 && self.log_in_memory() == self.stats.log_bytes {
-            // The log never exceeds this budget, so no records are cached a second time.
+            // Return a cache budget that the whole log fits into, so that records which are already
+            // in memory are not duplicated in the record cache.
             return self.usable;
         }
         // The record cache must shrink before the in-memory files reach their own margin.
@@ -241,18 +248,20 @@ impl MemoryMeasurement {
         };
         let memory_free = self.file_limit().saturating_sub(files.total());
         if files.on_tmpfs.is_some() && memory_free > space.free + FAR.min(self.usable / 2) {
-            // The tmpfs is much smaller than the memory, so it is a volume like any other.
+            // The tmpfs is much smaller than the available memory, so limit the log by its
+            // capacity, as on a disk.
             return Some(LogSizeLimit::Volume(capacity - capacity / GARBAGE_PART_OF_VOLUME));
         }
-        // Leave room for compaction to copy a large value, whose size is a third of the memory that
-        // its command needed.
+        // Leave room for compaction to copy a large value. The value's size is estimated as a third
+        // of the memory that was needed to write it.
         let capacity =
             (capacity + stats.cache_bytes).saturating_sub(files.excess + self.demand / 3);
         Some(LogSizeLimit::Memory(capacity - capacity / GARBAGE_PART_OF_MEMORY))
     }
 }
 
-/// Returns the bytes of `usable` that neither the index nor files may take.
+/// Returns the safety margin: the number of bytes of `usable` memory that neither the index nor
+/// in-memory files may occupy.
 fn margin(usable: u64) -> u64 {
     MARGIN.max(usable / LEAST_PART)
 }
@@ -269,7 +278,8 @@ pub(crate) fn available_tmpfs_bytes() -> u64 {
 /// Adjusts the options for opening a store to fit the memory available to the process.
 pub(crate) fn fit_options_to_memory(options: Options, config: &Config) -> Options {
     let measured = MemoryMeasurement::measure_process();
-    // A save needs its snapshot until the end, however many keys clients change concurrently.
+    // A save's snapshot must stay valid until the save finishes, no matter how many keys clients
+    // modify concurrently.
     let snapshots = match config.snapshot_memory.0 {
         0 => measured.usable / CLIENTS_PART,
         bytes => bytes,

@@ -19,7 +19,8 @@ use aryavarth_os::process;
 use crate::scripting::interpreter_memory;
 use crate::server::Server;
 
-/// The highest sample of the quantity that `used_memory` shows without `maxmemory`, in bytes.
+/// The peak memory usage sampled so far, in bytes, measured as `used_memory` is when `maxmemory` is
+/// not set.
 #[derive(Debug, Default)]
 pub(crate) struct PeakMemory(AtomicU64);
 
@@ -101,7 +102,8 @@ pub(crate) struct MemoryReport {
     pub parts: MemoryBreakdown,
     /// The memory used by Lua interpreters. As in Redis, it is not included in `used`.
     pub interpreters: u64,
-    /// All heap memory that is accounted for: the parts, Lua, the record cache and search indexes.
+    /// Total heap memory with a known owner: the components in the memory breakdown, Lua, the
+    /// record cache and the search indexes.
     pub allocated: u64,
     /// The resident memory of the process, including `mapped`.
     pub resident: u64,

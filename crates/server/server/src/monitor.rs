@@ -90,8 +90,9 @@ pub(crate) fn start(server: &Server) -> io::Result<PeriodicThread> {
     })
 }
 
-/// Watches each thread of the node's runtime. If one of several is stuck within a task, the others
-/// keep sending heartbeats, although that task may be the one that writes the log of a shard.
+/// Registers each thread of the async runtime with the watchdog. Heartbeats alone would not reveal
+/// a stuck thread: the other threads keep sending them, even if the stuck task is the one that
+/// writes a shard's log.
 fn watch_runtime(watchdog: &Watchdog, runtime: &tokio::runtime::Handle) {
     for thread in 0..runtime.metrics().num_workers() {
         let metrics = runtime.metrics();
@@ -132,8 +133,9 @@ pub(crate) fn start_disk_probe(server: &Arc<Server>) -> io::Result<PeriodicThrea
     })
 }
 
-/// Returns whether writes depend on syncs, and the disk is not already known to have failed. A
-/// failed disk is reported as such, and the server continues to answer reads.
+/// Returns whether the disk should be probed, which is the case if writes wait for syncs and no
+/// disk failure has been detected yet. A known failure is reported separately, while the server
+/// continues to serve reads.
 fn needs_probe(server: &Server) -> bool {
     // A cluster node always syncs, regardless of its durability setting.
     let syncs = server.cluster.is_some() || server.log.durability.get() != Durability::Os;

@@ -1,8 +1,8 @@
 //! Presents the status of a replicated server as one leader with its followers.
 //!
-//! The nodes compute their status by Raft group, as in a sharded cluster. The functions here
-//! convert its JSON form: they move the fields of the one group with data to the top level, and
-//! drop the meta group. All other fields pass unchanged.
+//! Nodes compute their status per Raft group, as in a sharded cluster. This module reshapes the
+//! resulting JSON: it moves the fields of the single data group to the top level, and omits the
+//! meta group. All other fields are unchanged.
 
 use aryavarth_node::ClusterStatus;
 use aryavarth_topology::META_GROUP;
@@ -26,8 +26,8 @@ pub(crate) fn cluster_status(status: &ClusterStatus) -> serde_json::Result<Value
     Ok(converted)
 }
 
-/// Converts the part of `/status` about the replicas of this node. A node without a copy of the
-/// data has no `role`.
+/// Converts the section of `/status` that lists this node's replicas to the format for a replicated
+/// server. The `role` field is omitted if the node holds no copy of the data.
 pub(crate) fn node_status(mut status: Value) -> Value {
     let mut replicas = status["replicas"].as_array().into_iter().flatten();
     let data = replicas.find(|replica| replica["shard"] != META_GROUP.0).cloned();

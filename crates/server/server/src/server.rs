@@ -265,8 +265,9 @@ impl Server {
             && self.lacks_link()
     }
 
-    /// Returns whether the replication link is down. In a cluster, only one node has the link, and
-    /// the followers of a replicated server defer to it.
+    /// Returns whether the link to the replication source is down. In a cluster, only one node
+    /// connects to the source, so the followers of a replicated server leave this check to that
+    /// node.
     #[cold]
     fn lacks_link(&self) -> bool {
         let following = self.replica.source_state();
@@ -354,12 +355,12 @@ impl Server {
         }
     }
 
-    /// Returns the leader of a replicated server if `ROLE`, `INFO` and `HELLO` report to this
-    /// client that its node follows one.
+    /// Returns the leader that `ROLE`, `INFO` and `HELLO` should report to this client, or `None`
+    /// if this node should not present itself as a follower.
     ///
-    /// At `forward-port` every node reports `master`, because some clients send no writes to a
-    /// replica and a load balancer may give them any node. While the whole server follows a Redis,
-    /// it refuses writes, and reports the true roles.
+    /// On `forward-port`, every node reports `master`, because a load balancer may pick any node
+    /// and some clients refuse to write to a replica. The true roles are still reported while the
+    /// server replicates from Redis, since it then rejects writes anyway.
     pub(crate) fn reported_leader(&self, session: &Session) -> Option<FollowerStatus> {
         let replicated = self.replicated.as_ref()?;
         let is_master =
@@ -375,8 +376,9 @@ impl Server {
     pub(crate) fn record_error(&self, sender: RequestOrigin, error: &CommandError) {
         if sender == RequestOrigin::Server {
             self.stats.replication().add_failed_command();
-            // The replication link sees only the reply, and both must agree on whether the command
-            // is skipped. The error is therefore classified by its code instead of its variant.
+            // Classify the error by its reply code, not its variant. The replication thread sees
+            // only the reply, and must reach the same decision about whether the command can be
+            // skipped.
             let kind = aryavarth_resp::ErrorKind::of_cause(&error.to_string());
             self.replica.ledger.record_error(&self.config, kind);
         }

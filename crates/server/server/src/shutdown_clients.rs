@@ -1,9 +1,9 @@
 //! Keeps the connections that have sent `SHUTDOWN` open until the shutdown is complete.
 //!
-//! `SHUTDOWN` has no reply, so its client waits for the end of the connection. Redis has written
-//! its RDB file by then, and scripts rely on that when they copy the file or start another server
-//! next. Here the final save runs after the workers have closed all connections, so they leave
-//! these sockets behind.
+//! `SHUTDOWN` has no reply, so the client waits for the connection to close. Redis only closes it
+//! after writing the RDB file, and scripts rely on this when they go on to copy the file or start
+//! another server. This server saves after its workers have stopped, so the workers hand these
+//! sockets to this module instead of closing them.
 
 use std::collections::HashSet;
 

@@ -62,7 +62,7 @@ pub struct SimServerConfig {
     pub simulated: SimulatedEnvironment,
 }
 
-/// Tests the simulated disk as often as a real server tests its own.
+/// Probes the simulated disk at the same interval at which a real server probes its disk.
 async fn probe_disk(machine: Host, progress: Arc<Progress>) {
     loop {
         tokio::time::sleep(PROBE_INTERVAL).await;

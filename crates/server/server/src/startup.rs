@@ -414,8 +414,8 @@ fn launch(
     }
     let is_primary = server.cluster.is_none() && !server.replica.refuses_writes();
     let inheritance = is_primary.then(|| role_change::resume_stored_history(&server)).flatten();
-    // Open the Sentinel port only after the store. A client whose connection is refused tries the
-    // next node, whereas an accepted one would wait.
+    // Open the Sentinel port only once the store is open. Until then, clients are refused and move
+    // on to another node, instead of connecting and having to wait.
     let sentinel = Sentinel::start(&server)?;
     defer_accepting_clients(server.cluster.as_deref(), &server.shared);
     SERVES_CLIENTS.fetch_or(server.cluster.is_none(), Ordering::SeqCst);

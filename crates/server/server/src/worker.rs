@@ -106,13 +106,14 @@ pub struct Worker {
     inbox: VecDeque<WorkerMessage>,
     deliveries: Deliveries,
     subscription_check: SubscriptionCheck,
-    /// Connections that are waiting for a deadline or for an obstacle to clear.
+    /// Connections that are blocked until a deadline passes or a condition, such as a key lock,
+    /// clears.
     blocked: Vec<usize>,
     scratch: Vec<u8>,
     ahead: RequestLookahead,
     cold_reads: ColdReadDetector,
     fetches: PendingFetches,
-    /// The queues to flush at the end of the round.
+    /// The write queues to flush at the end of this event loop iteration.
     touched: TouchedQueues,
     last_check: Duration,
     /// The progress counter that shows the watchdog that the event loop is running.
@@ -272,11 +273,13 @@ impl Worker {
             }
         }
         self.connections.ready.queue(SchedulingClass::Light).recycle_buffer(ready);
-        // Check again before sleeping, so that the obstacles hit in this round register a wake-up.
+        // Check the blocked connections again before sleeping, so that the newly blocked ones
+        // register for a wake-up.
         self.resume_blocked(now);
     }
 
-    /// Proposes the writes of this round, and returns which thread should commit them.
+    /// Proposes the writes from this event loop iteration, and returns which thread should commit
+    /// them.
     fn propose(&mut self, served: &[usize]) -> Commit {
         if self.touched.is_empty() {
             return Commit::Elsewhere;

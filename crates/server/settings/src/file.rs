@@ -82,8 +82,8 @@ impl ConfigFileText {
             });
         };
         let taken = match (setting.section, as_text(value)) {
-            // Also accept quoted values such as `repl-timeout = "30"`. Existing files write these
-            // settings that way, like the Redis options that have no effect.
+            // Also accept quoted numbers, such as `repl-timeout = "30"`, because existing
+            // configuration files write these settings as strings.
             (Section::Replication | Section::Compatibility, Some(text)) => {
                 (setting.parse)(config, &text, setting.bounds)
             }
@@ -102,9 +102,9 @@ impl ConfigFileText {
         }
     }
 
-    /// Returns the text with invalid TOML lines blanked out, which preserves all other positions,
-    /// and the errors for those lines. The parser stops at some errors, so it is rerun until it
-    /// finds no more.
+    /// Returns the file's TOML syntax errors, and a copy of its text in which the invalid lines are
+    /// replaced by spaces, so that all other offsets are unchanged. The parser stops at some
+    /// errors, so it is rerun until it finds no more.
     fn syntax(&self) -> (String, Vec<ConfigProblem>) {
         // Bound the number of rounds, because each one parses the whole file.
         const ROUNDS: usize = 64;

@@ -60,8 +60,8 @@ pub struct ConfigChanges {
     pub after: Arc<Config>,
     /// The names of the settings whose values changed.
     pub names: Vec<&'static str>,
-    /// The names of all settings that were set, even to their current value, because a file at an
-    /// unchanged path may have new contents.
+    /// The names of all settings that the command assigned, including those whose value did not
+    /// change. Assigning the same path again still matters, because the file may have new contents.
     pub set: Vec<&'static str>,
 }
 

@@ -39,9 +39,10 @@ const OTHER_VARIABLES: [&str; 4] =
 const SECURITY_SETTINGS: [&str; 4] =
     ["requirepass", "aclfile", "cluster-secret-file", "sentinel-password"];
 
-/// Default checkpoint interval for cluster nodes. In a new store, checkpoints add about a tenth to
-/// the data written. A node can afford a slower startup than a standalone server, because the other
-/// nodes keep serving.
+/// Default number of log bytes between checkpoints on a cluster node.
+///
+/// Checkpoints shorten startup, but add about 10% to the data that a new store writes. A cluster
+/// node can afford a slower startup than a standalone server, because the other nodes keep serving.
 const CHECKPOINT_INTERVAL_IN_CLUSTER: Bytes = Bytes(128 << 20);
 
 /// The inputs from which the configuration is loaded.
@@ -60,8 +61,8 @@ pub struct ConfigSources {
 }
 
 impl ConfigSources {
-    /// Removes the environment variables that request security protections. Clients such as the
-    /// health check load the settings without them.
+    /// Removes the environment variables that ask for security features, such as a password. Tools
+    /// that only read the settings, such as the health check, do not need them.
     pub fn remove_protection_requests(&mut self) {
         let asks =
             |name: &OsStr| name == IMAGE_VARIABLE || LOGIN_VARIABLES.iter().any(|it| name == *it);

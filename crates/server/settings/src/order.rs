@@ -12,8 +12,8 @@ use super::aliases::ALIASES;
 use super::redis::{SYNONYMS, options};
 use super::{Mutability, SETTINGS};
 
-/// Pairs of an option and the names to list directly before it, instead of in their declaration
-/// order.
+/// Exceptions to the order of `CONFIG GET`. Each entry is an option and the names that are listed
+/// directly before it.
 const LISTED_BEFORE: &[(&str, &str)] = &[
     (
         "aof-disable-auto-gc",

@@ -32,8 +32,8 @@ pub enum Protection {
     SentinelPassword,
 }
 
-/// Variable names that request each protection, normalized by removing the prefix, separators and a
-/// trailing `FILE`.
+/// The environment variable names that ask for each security feature. They are normalized by
+/// removing the prefix, separators and a trailing `FILE`.
 const NAMES: [(Protection, &[&str]); 6] = [
     (
         Protection::Password,
@@ -73,7 +73,8 @@ const NAMES: [(Protection, &[&str]); 6] = [
     (Protection::ClusterSecret, &["clustersecret"]),
 ];
 
-/// Command-line options that request a protection when they appear in a variable's value.
+/// Command-line options that ask for a security feature when they appear inside an environment
+/// variable's value.
 const OPTIONS: [(Protection, &str); 4] = [
     (Protection::Password, "--requirepass"),
     (Protection::AclFile, "--aclfile"),
@@ -128,8 +129,8 @@ impl ProtectionRequest {
     }
 }
 
-/// Returns the protections requested through this server's native configuration sources. Must be
-/// called before the Redis options are applied to `config`.
+/// Returns the security features, such as a password or TLS, that the server's own configuration
+/// sources ask for. Must be called before the Redis options are applied to `config`.
 pub fn native_protection_requests(
     config: &Config,
     environment: &[(OsString, OsString)],
@@ -170,8 +171,9 @@ pub fn certificate_request(config: &Config) -> Option<ProtectionRequest> {
 /// server expects it to require a password.
 pub const LOGIN_VARIABLES: [&str; 2] = ["ARYAVARTH_PASSWORD", "ARYAVARTH_USER"];
 
-/// Returns the protections that a variable appears to request, because its name resembles a known
-/// one or its value contains a security option. A misspelled prefix is tolerated too.
+/// Returns the security features that an environment variable appears to ask for. A variable
+/// qualifies if its name resembles a known one, even with a misspelled prefix, or if its value
+/// contains a security option.
 pub fn implied_protection_requests(
     prefixes: &[&str],
     name: &str,
@@ -233,8 +235,8 @@ impl Config {
         text.lines().filter_map(|line| line.trim().strip_prefix("user")).any(locks_default_user)
     }
 
-    /// Returns the name of a setting that restricts clients and that a process could bypass by
-    /// joining as a node, if there is one.
+    /// Returns the name of an enabled setting that restricts client access, if any. An attacker
+    /// could bypass such a setting by joining the cluster as a node.
     pub fn client_protection(&self) -> Option<&'static str> {
         use Protection::{AclFile, DisabledCommands, LocalClients, SentinelPassword, Tls};
         let has_remote_peers = self.peer_address.is_some_and(|peer| !peer.ip().is_loopback());

@@ -180,8 +180,8 @@ mod tests {
         }
     }
 
-    /// A node restores its local value by setting the text that it reported earlier, so every value
-    /// must round-trip.
+    /// When a cluster-wide setting is removed, a node restores its own value from the text that
+    /// `CONFIG GET` reported earlier. Every value must therefore round-trip through text.
     #[test]
     fn each_shown_value_can_be_set_again() {
         let live = LiveConfig::new(Config::default(), &ConfigSources::default());

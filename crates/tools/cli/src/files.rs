@@ -261,8 +261,9 @@ fn is_own(file: &fs::Metadata) -> bool {
     [0, rustix::process::geteuid().as_raw()].contains(&file.uid())
 }
 
-/// When running as root, rejects a directory for sensitive data if another user owns it or its
-/// nearest existing ancestor, because that user could replace the files.
+/// When running as root, checks that a directory for sensitive data is not owned by another user,
+/// who could replace the files in it. If the directory does not exist, its nearest existing
+/// ancestor is checked.
 pub fn check_directory_owner(path: &Path) -> Result<()> {
     let refuse = |why: &str| {
         let error = io::Error::new(io::ErrorKind::PermissionDenied, why);

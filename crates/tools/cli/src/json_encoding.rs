@@ -63,8 +63,8 @@ pub fn from_base64(text: impl AsRef<[u8]>) -> Result<Vec<u8>, String> {
     STANDARD.decode(text).map_err(|error| format!("not base64: {error}"))
 }
 
-/// Returns the name of a value's type, or `None` for a string. The numeric tag is returned for
-/// types from a newer release and for the root of a large collection.
+/// Returns the name of a value's type, or `None` for a string. Falls back to the numeric tag for a
+/// type from a newer release, or for a large collection whose elements have not been loaded.
 pub fn type_name(tag: ValueTag, value: &[u8]) -> Option<Cow<'static, str>> {
     match ValueType::from_record(tag, value).filter(|value_type| value_type.tag() == tag) {
         Some(ValueType::String) => None,

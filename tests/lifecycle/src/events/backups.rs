@@ -16,8 +16,8 @@ const STREAM_WITHOUT_FIELDS: &[u8] = b"aryavarth\0\
     \x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x17\x00\x00\x00\x08\x00\x01\
     \x01\x00\x01\x00\x01\x00\x01\x02\x01\x00\x01\x00\x01\x03\x01\xff";
 
-/// Sends a value that no copy could read back. It must be refused without changing its key, and the
-/// run continues with a restored backup.
+/// Sends `RESTORE` with an invalid value that could not be read back from a backup, and checks that
+/// it is rejected without changing the key. The test then continues on a restored backup.
 pub fn restore_invalid(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(&["SET {a}valid 1".to_owned()])?;
     let mut client = world.site.endpoint().connect()?;
@@ -42,7 +42,8 @@ fn export(world: &mut TestEnvironment<'_>, arguments: &[&str]) -> Result {
     world.run_cli(&[&[option, &source, "export"], arguments].concat()).map(drop)
 }
 
-/// Creates a new store by running the CLI `command`, verifies it, and moves the site onto it.
+/// Creates a new store by running the CLI `command`, verifies it, and continues the test on that
+/// store.
 fn continue_with(world: &mut TestEnvironment<'_>, command: &[&str]) -> Result {
     let dir = world.new_temp_path("site");
     world.run_cli(&[&["--dir", &dir], command].concat())?;
@@ -110,14 +111,15 @@ pub fn back_up_server(world: &mut TestEnvironment<'_>, lines: &[String]) -> Resu
     continue_with(world, &["restore", &backup])
 }
 
-/// Restores a backup into the running site, whose data has changed since.
+/// Restores a backup into the running deployment, whose data has changed since the backup was
+/// taken.
 pub fn roll_back(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     let backup = back_up_site(world)?;
     undo_mistakes(world, &[&backup])
 }
 
-/// Rolls the running site back to a point in time, using the continuous backup.
+/// Rolls the running deployment back to a point in time, using the continuous backup.
 pub fn roll_back_to_time(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     // The first full backup must be older than the timestamp to restore.
@@ -167,8 +169,8 @@ pub fn restore_continuous(world: &mut TestEnvironment<'_>, lines: &[String]) -> 
     continue_with(world, &["restore", &world.site.backups.clone(), "--history", &history])
 }
 
-/// Restarts the site with empty disks and the same `backup-to`, and checks that the existing backup
-/// can still be restored.
+/// Restarts the deployment with empty disks and the same `backup-to`, and checks that the existing
+/// backup can still be restored.
 pub fn lose_disk(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     let history = await_backup(world)?;

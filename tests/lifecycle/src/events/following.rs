@@ -1,4 +1,5 @@
-//! Events in which the site replicates from a Redis, or a Redis replicates from the site.
+//! Test events in which the deployment under test replicates from Redis, or Redis replicates from
+//! it.
 
 use super::operation;
 use crate::arguments::expand;
@@ -22,7 +23,8 @@ pub(super) fn await_online(source: &Server) -> Result {
     eventually("a snapshot to be sent", || Ok(info(source.port, "slave0")?.contains("online")))
 }
 
-/// Makes the site replicate from a Redis, dropping the connection halfway through the writes.
+/// Makes the deployment under test replicate from Redis, dropping the connection halfway through
+/// the writes.
 pub fn replicate_from_redis(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     let peer = world.start_redis_peer()?;
     let source = Endpoint::for_server(&peer);
@@ -36,8 +38,8 @@ pub fn replicate_from_redis(world: &mut TestEnvironment<'_>, lines: &[String]) -
     world.site.promote()
 }
 
-/// Makes the site replicate from a Redis replica. That replica forwards its primary's stream
-/// unchanged, so the site does not get a fresh `SELECT` when it connects.
+/// Makes the deployment under test replicate from a Redis replica. That replica forwards its
+/// primary's stream unchanged, so the stream does not begin with a `SELECT`.
 pub fn replicate_from_replica(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     let peer = world.start_redis_peer()?;
     let middle = world.replica_of(peer.port)?;
@@ -53,7 +55,7 @@ pub fn replicate_from_replica(world: &mut TestEnvironment<'_>, lines: &[String])
     world.site.promote()
 }
 
-/// Replicates from a source that dies while sending a snapshot of different data. The site's
+/// Replicates from a source that dies while sending a snapshot of different data. The replica's
 /// existing data must survive.
 pub fn replicate_from_dying_source(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
@@ -72,8 +74,8 @@ pub fn replicate_from_dying_source(world: &mut TestEnvironment<'_>, lines: &[Str
     world.site.promote()
 }
 
-/// Points `REPLICAOF` at the site's own leader. The server may accept or reject the command, but
-/// must keep its data.
+/// Points `REPLICAOF` at the deployment's own leader. The server may accept or reject the command,
+/// but must keep its data.
 pub fn replicate_from_self(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     let leader = world.site.leader()?;
@@ -86,8 +88,8 @@ pub fn replicate_from_self(world: &mut TestEnvironment<'_>, lines: &[String]) ->
     world.site.promote()
 }
 
-/// Restarts the site while it replicates from a Redis. A standalone server without `replicaof` in
-/// its settings must come back as a primary, whereas a cluster resumes replicating.
+/// Restarts the deployment while it replicates from Redis. A standalone server without `replicaof`
+/// in its settings must come back as a primary, whereas a cluster resumes replicating.
 pub fn restart_while_following(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     let peer = world.start_redis_peer()?;
     let source = Endpoint::for_server(&peer);
@@ -108,8 +110,8 @@ pub fn restart_while_following(world: &mut TestEnvironment<'_>, lines: &[String]
     world.site.promote()
 }
 
-/// Makes a Redis replicate from the site, as when rolling back a migration. The connection is
-/// dropped halfway through the writes.
+/// Makes Redis replicate from the deployment under test, as when rolling back a migration. The
+/// connection is dropped halfway through the writes.
 pub fn replicate_to_redis(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     let replica = world.replica_of(world.site.port())?;
     let (before, after) = split_pipeline(lines);
@@ -119,8 +121,8 @@ pub fn replicate_to_redis(world: &mut TestEnvironment<'_>, lines: &[String]) -> 
     compare_replica(world, &replica)
 }
 
-/// Kills the site's leader or only server, and checks that a Redis replica resumes without a second
-/// full synchronization.
+/// Kills the leader or standalone server under test, and checks that its Redis replica resumes
+/// without a second full synchronization.
 pub fn resume_redis_replica(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     let leader = world.site.leader()?;
     let nodes = &world.site.nodes;
@@ -142,8 +144,8 @@ pub fn resume_redis_replica(world: &mut TestEnvironment<'_>, lines: &[String]) -
 }
 
 fn compare_replica(world: &mut TestEnvironment<'_>, replica: &Server) -> Result {
-    // Wait for imminent deadlines before detaching the replica, which relies on the site to notify
-    // it that keys have expired.
+    // Let keys that are about to expire do so before detaching the replica, because a replica only
+    // deletes expired keys when its primary tells it to.
     world.expected_contents()?;
     world.await_replica(&world.site.endpoint(), &Endpoint::for_server(replica))?;
     call(replica.port, "REPLICAOF NO ONE")?;
@@ -151,7 +153,7 @@ fn compare_replica(world: &mut TestEnvironment<'_>, replica: &Server) -> Result 
     world.compare("the Redis that followed", &Endpoint::for_server(replica))
 }
 
-/// Replicates through a chain that runs from the site to a Redis, and from there to another
+/// Replicates through a chain: from the deployment under test to Redis, and from there to another
 /// Aryavarth server.
 pub fn replicate_through_chain(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     let middle = world.replica_of(world.site.port())?;

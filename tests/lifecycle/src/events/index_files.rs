@@ -25,7 +25,7 @@ fn segment_files(node: &Server) -> Vec<PathBuf> {
     files
 }
 
-/// Writes some documents and stops the site once every node has index files on disk.
+/// Writes some documents, and stops all nodes once each has index files on disk.
 fn stop_with_files(world: &mut TestEnvironment<'_>) -> Result {
     world.write(&documents("ann"))?;
     await_files(world)?;
@@ -43,8 +43,8 @@ fn copy(from: &Path, to: &Path) -> Result {
         .map(drop)
 }
 
-/// Stops the site, applies `change` to each node's index checkpoint, one segment file or all
-/// segment files, and restarts it.
+/// Stops all nodes, applies `change` to some of each node's search index files, and restarts the
+/// nodes. The affected files are the index checkpoint, one segment, or all segments.
 fn spoil(
     world: &mut TestEnvironment<'_>,
     lines: &[String],

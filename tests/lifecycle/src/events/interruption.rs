@@ -14,8 +14,8 @@ use crate::world::TestEnvironment;
 /// The key prefix for each concurrent writer's list and counter.
 const WRITERS: [&str; 4] = ["{a}first", "{a}second", "{b}third", "{c}fourth"];
 
-/// Kills the site during concurrent transactions. Every acknowledged transaction must survive, and
-/// those in flight must be applied completely or not at all.
+/// Kills the servers during concurrent transactions. Every acknowledged transaction must survive,
+/// and those in flight must be applied completely or not at all.
 pub fn kill_during_writes(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     world.write(&WRITERS.map(|name| format!("UNLINK {name}-list {name}-count")))?;
@@ -32,8 +32,8 @@ pub fn kill_during_writes(world: &mut TestEnvironment<'_>, lines: &[String]) -> 
         waited.map(|()| counts)
     })?;
     world.site.start()?;
-    // Wait until the site is writable, because a new leader resolves the writes in flight before
-    // accepting others.
+    // Wait until writes are accepted again. A new leader settles the outcome of the in-flight
+    // writes before it accepts new ones.
     world.site.await_writable()?;
     for (name, acknowledged) in WRITERS.into_iter().zip(acknowledged) {
         let found = format_reply(&call(port, &format!("LLEN {name}-list"))?).parse().unwrap_or(0);
@@ -62,8 +62,8 @@ fn write_until_failure(port: u16, name: &str, total: &AtomicUsize) -> usize {
     (0..).take_while(is_acknowledged).count()
 }
 
-/// Kills both the source and the site while the site is loading a snapshot. Afterwards, the data
-/// must be either entirely old or entirely new.
+/// Kills both the primary and the replica under test while the replica is loading a snapshot.
+/// Afterwards, its data must be either entirely old or entirely new.
 pub fn kill_while_loading(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     let old = world.expected_contents()?;
     let mut peer = world.start_redis_peer()?;

@@ -20,8 +20,8 @@ pub fn compress(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     let is_cluster = world.configuration.satisfies("topology!=single");
     for first in (0..560).step_by(140) {
         world.write(&(first..first + 140).map(set).collect::<Vec<_>>())?;
-        // Change a setting so that a replicated server's meta group, which is rarely written, has
-        // an entry in each segment.
+        // Change a setting, so that each log segment also contains an entry from the cluster's
+        // metadata Raft group, which is otherwise rarely written.
         if is_cluster {
             world.site.configure(&format!("CONFIG SET raft-log-keep {}", 1_000_000 + first))?;
         }
@@ -48,7 +48,7 @@ pub fn churn(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
 }
 
 /// Checks that the data, which includes many short elements, fits when `maxmemory` is set to the
-/// memory that the model uses for it.
+/// memory that the reference server needs for it.
 pub fn fit_limit(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     let keys = || (0..12).map(|at| format!("{}fit{at}", TAGS[at % 3]));
@@ -63,8 +63,9 @@ pub fn fit_limit(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(&keys().map(|key| format!("DEL {key}")).collect::<Vec<_>>())
 }
 
-/// Puts our site and the model above `maxmemory`. Both must refuse the same commands, and still run
-/// the commands and transactions that only read or consume data.
+/// Pushes both the deployment under test and the reference server above `maxmemory`. They must
+/// reject the same commands, and still run the commands and transactions that only read or consume
+/// data.
 pub fn consume_above_limit(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     const FILL: [&str; 3] = [
         "DEL {a}jobs {a}due {a}events ; RPUSH {a}jobs @members:0:300 ; ZADD {a}due @scored:0:300",

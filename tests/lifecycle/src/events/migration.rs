@@ -1,4 +1,4 @@
-//! Events in which a new site takes over from a running server.
+//! Test events that migrate the data from a running server to a new deployment.
 
 use aryavarth_resp::Value;
 
@@ -18,7 +18,7 @@ fn catch_up(world: &TestEnvironment<'_>, site: &SiteUnderTest, port: u16) -> Res
     world.run_cli(&["migrate", &url(port), "--to", &site.address()])
 }
 
-/// Starts a new site that replicates from the server at `port`.
+/// Starts a new deployment that replicates from the server at `port`.
 fn begin(world: &TestEnvironment<'_>, port: u16) -> Result<SiteUnderTest> {
     let site = world.start_site_in(&world.new_temp_path("site"), &world.configuration)?;
     catch_up(world, &site, port)?;

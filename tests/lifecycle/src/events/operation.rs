@@ -1,5 +1,4 @@
-//! Routine operational events on a single site: restarts, failovers, and changes to settings and
-//! users.
+//! Test events for routine operations: restarts, failovers, and changes to settings and users.
 
 use aryavarth_resp::Value;
 
@@ -16,8 +15,8 @@ pub fn restart(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.site.start()
 }
 
-/// Kills and restarts the site. Acknowledged writes must survive in every durability mode, because
-/// only the process dies.
+/// Kills and restarts the servers. Acknowledged writes must survive in every durability mode,
+/// because only the processes die, not the machine.
 pub fn kill(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     undo_at_limit(world)?;
@@ -82,8 +81,8 @@ fn saves(world: &TestEnvironment<'_>, turn: usize) -> bool {
     world.configuration.satisfies("topology!=replicated") || turn.is_multiple_of(3)
 }
 
-/// Creates and deletes users on both the model and the site. Later sites start from the ACL file
-/// that the model saves here.
+/// Creates and deletes users on both the reference server and the deployment under test. Later
+/// deployments start from the ACL file that the reference server saves here.
 pub fn change_users(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     let number = lines.len();

@@ -1,5 +1,5 @@
-//! Events in which the site starts from the RDB or append-only files of a Redis, or a Redis starts
-//! from the site's files.
+//! Test events in which Aryavarth starts from RDB or append-only files written by Redis, or the
+//! other way around.
 
 use std::fs;
 use std::path::Path;
@@ -22,13 +22,13 @@ pub fn start_on_rdb(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result
     take_over(world, peer, files)
 }
 
-/// Starts the site from a Redis's append-only files, in a directory that also contains an older
+/// Starts the server from Redis append-only files, in a directory that also contains an older
 /// `dump.rdb`.
 pub fn start_on_aof(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     let peer = world.start_redis_peer()?;
-    // Force the RDB preamble where Redis needs it. Without it, Redis crashes on module types that
-    // cannot be rewritten as commands, and omits the tracked producer messages whose stream entries
-    // were removed.
+    // Force the RDB preamble in the two cases where Redis needs it. Without it, Redis crashes on
+    // module types that cannot be rewritten as commands, and loses the idempotency records of
+    // deleted stream entries.
     let has_preamble = lines.len().is_multiple_of(2)
         || crate::modules::any_configured()
         || world.expected_contents()?.keys.values().any(KeyContents::may_track_removed_entries);
@@ -45,8 +45,8 @@ pub fn start_on_aof(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result
     take_over(world, peer, "files=appendonly")
 }
 
-/// Loads the files of `peer` into a standalone server, and then moves the run's site onto the
-/// resulting store.
+/// Loads the data files of `peer` into a standalone server, and continues the test on the resulting
+/// store.
 fn take_over(world: &mut TestEnvironment<'_>, mut peer: Server, files: &str) -> Result {
     peer.stop()?;
     // Wait for imminent deadlines now, so that they pass while no server is running on the files.
@@ -62,8 +62,8 @@ fn take_over(world: &mut TestEnvironment<'_>, mut peer: Server, files: &str) -> 
     world.replace_site(&dir)
 }
 
-/// Runs a Redis on the site's data directory for half of the writes, and then restarts the site on
-/// it.
+/// Runs Redis on the server's data directory for half of the writes, and then restarts the server
+/// on that directory.
 pub fn run_redis_on_our_files(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     let (before, after) = split_pipeline(lines);
     world.write(before)?;
@@ -95,7 +95,7 @@ fn start_on_other_files(world: &mut TestEnvironment<'_>) -> Result {
     world.site.start()
 }
 
-/// Checks that a Redis can load a copy of the `dump.rdb` saved by the running site.
+/// Checks that Redis can load a copy of the `dump.rdb` saved by the running server.
 pub fn save(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     let port = world.site.port();
@@ -111,8 +111,9 @@ pub fn save(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.compare("a Redis with our dump.rdb", &Endpoint::for_server(&peer))
 }
 
-/// Makes the saves of the leader fail. It must report that, set its `dump.rdb` aside and still
-/// accept writes. After a restart, it must save a file with all of them without being asked.
+/// Makes the leader's saves fail. The leader must report the failure, rename its stale `dump.rdb`,
+/// and keep accepting writes. After a restart, it must automatically save a file that includes
+/// those writes.
 pub fn fail_save(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     const EXIT_CODE: i32 = 6;
     let leader = world.site.leader()?;
@@ -142,8 +143,7 @@ pub fn fail_save(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.compare("a Redis with our dump.rdb", &Endpoint::for_server(&peer))
 }
 
-/// Undoes an accidental write by restoring an earlier copy of the site's `dump.rdb`, as an operator
-/// would.
+/// Undoes an accidental write by restoring an earlier copy of `dump.rdb`, as an operator would.
 pub fn restore_earlier_rdb(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     let port = world.site.port();

@@ -28,8 +28,8 @@ const CHANGES: [&str; 4] = ["appendonly yes", "appendonly no", "save \"\"", "sav
 /// The server names, in the order in which Sentinel prefers to promote them.
 const SERVERS: [&str; 3] = ["a", "b", "c"];
 
-/// Generates a procedure of `length` episodes. An example of an episode is a restart together with
-/// the steps around it.
+/// Generates a random operator procedure with `length` episodes. An episode is a group of related
+/// steps, such as a restart and the actions around it.
 pub fn generate_procedure(seed: u64, length: usize) -> Procedure {
     let mut author =
         ProcedureBuilder { random: Rng::with_seed(seed), text: String::new(), backups: vec![] };

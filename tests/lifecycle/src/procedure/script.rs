@@ -45,11 +45,12 @@ pub enum Action {
 
 #[derive(Clone, Copy, PartialEq)]
 pub enum Program {
-    /// Redis on one side, and our server on the other.
+    /// The program being compared: Redis in the reference deployment, and Aryavarth in the one
+    /// under test.
     Tested,
-    /// Redis on both sides, to represent the state before a migration.
+    /// Redis in both compared deployments, to represent the state before a migration.
     Redis,
-    /// Redis Sentinel on both sides.
+    /// Redis Sentinel in both compared deployments.
     Sentinel,
 }
 

@@ -8,9 +8,10 @@ use crate::client::{Client, call, format_reply, info, info_sections};
 use crate::failure::{Result, eventually, sleep_millis};
 
 const SHORT_PERIODS: &str = "SENTINEL DEBUG info-period 100 ping-period 100";
-/// Sets the long polling periods that are normally in effect. With short periods, Sentinel would
-/// ignore a replica whose last reply is a few periods old, and would overload a slow server by
-/// repeating overdue requests ten times a second.
+/// The command that gives Sentinel the long polling intervals used for most of a test.
+///
+/// Short intervals cause trouble with slow servers: Sentinel ignores a replica whose last reply is
+/// a few intervals old, and repeats overdue requests ten times a second.
 const LONG_PERIODS: &str = "SENTINEL DEBUG info-period 60000 ping-period 60000 publish-period 200";
 
 pub fn settings(primary: &str) -> Vec<String> {

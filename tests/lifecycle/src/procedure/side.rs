@@ -22,9 +22,10 @@ use crate::process::{self, Server};
 /// its files independent of timing.
 const SETTINGS: &str =
     "hz 100\nrepl-diskless-sync-delay 0\nappendfsync always\nshutdown-timeout 50\n";
-/// How long to wait after fetching a snapshot before copying files. Within this window the fetching
-/// client may still be writing its file, so a server restarted after a kill cannot distinguish that
-/// file from a restored copy and keeps its later writes.
+/// How long to wait after downloading a snapshot before copying files.
+///
+/// During this time, the server assumes that the client may still be writing the download. If it
+/// were killed and restarted, it would mistake a restored copy for that download and not load it.
 const FETCH_DELAY: Duration = Duration::from_millis(6100);
 /// Fields of `INFO` that are all 0 once the server has finished writing its files.
 const PENDING_WORK: [&str; 4] = [
@@ -158,8 +159,8 @@ impl ComparedDeployment {
         }
     }
 
-    /// Executes a step on this side. Writes are skipped, because the caller sends them to both
-    /// sides together.
+    /// Executes a step on this deployment. Write steps are skipped, because the caller sends them
+    /// to both deployments together.
     pub fn run_step(&mut self, step: &Step) -> Result<Outcome> {
         if let Some(message) = self.why_impossible(&step.action) {
             let (code, subjects, files) = Default::default();

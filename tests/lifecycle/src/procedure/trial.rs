@@ -24,8 +24,8 @@ pub struct DifferentialRun {
     redis: ComparedDeployment,
     ours: ComparedDeployment,
     ledger: FileTracker,
-    /// The differences permitted for each server, from its startup until both sides serve the same
-    /// data.
+    /// For each restarted server, the ways in which its data may differ from that of Redis. An
+    /// entry lasts until both serve the same data again.
     allowances: BTreeMap<String, AllowedStates>,
     /// The commands of each numbered write as they were sent to Redis. Numbering starts at 1.
     writes: Vec<Vec<CommandArgs>>,
@@ -113,8 +113,8 @@ impl DifferentialRun {
         {
             self.blocked.extend(started.cloned());
             self.refused.push(step.text.clone());
-            // The step's change to the configuration file stands despite the rejection, so apply it
-            // to the Redis side too.
+            // Aryavarth rejected the step, but its configuration file has already been edited. Make
+            // the same edit for Redis to keep the two in sync.
             self.redis.prepare(step)?;
             return refusal.check();
         }
@@ -150,7 +150,7 @@ impl DifferentialRun {
         }
     }
 
-    /// Records the effect on files of a step that both sides have executed.
+    /// Records how a step changed the data files, after both Redis and Aryavarth have executed it.
     fn record_action(&mut self, action: &Action) -> Result {
         let redis = &self.redis;
         let ledger = &mut self.ledger;

@@ -29,7 +29,7 @@ use super::files::{DirectorySnapshot, FileStamp};
 use super::history::History;
 use crate::failure::{Result, fault};
 
-/// The result of a step on one side.
+/// The result of running a step on either Redis or Aryavarth.
 pub enum Outcome {
     /// The step succeeded. Contains the text of its replies, if any.
     Done(String),

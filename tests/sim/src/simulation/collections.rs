@@ -99,8 +99,8 @@ impl Client {
     }
 }
 
-/// Builds the commands for a request on a hash. No command reads elements after an earlier one has
-/// written, because that read could fail.
+/// Builds the commands for a request on a hash. They never read elements after a write, because a
+/// failed read would leave the request partly applied.
 pub fn commands(key: &[u8], request: Request, transaction: bool) -> Vec<Command> {
     let inner = match request {
         Request::Read => vec![command(&[b"HGETALL", key])],

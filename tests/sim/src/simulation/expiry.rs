@@ -25,11 +25,12 @@ use super::client_protocol::{Command, RequestFailure, command};
 use super::history::Call;
 use super::machine::MAX_SKEW;
 
-/// How early a key may expire, in milliseconds. This allows for skew between correct clocks, and
-/// for a new leader advancing its clock to the shard's time mark by up to 1.2 seconds.
+/// How early a key may expire, in milliseconds. This allows for normal clock skew, plus the up to
+/// 1.2 seconds by which a new leader may advance its clock to match the time recorded in the
+/// shard's log.
 const MAX_EARLY_EXPIRY_MILLIS: u64 = 1_200 + MAX_SKEW;
 /// How long a key may outlive its expiry time, in microseconds. A newly elected or stalled leader
-/// first has to wait for its time marks.
+/// cannot expire keys until it has recorded the current time in the shard's log.
 const GRACE: u64 = 6_000_000;
 
 /// The time to live that a request gives to a value.

@@ -23,13 +23,13 @@ use super::world::ClusterSimulation;
 /// How long the followers are slow before the failure.
 const SLOW_FOR: Duration = Duration::from_secs(6);
 const MAX_FAILOVER_TIME: Duration = Duration::from_secs(5);
-/// Time limit for a graceful shutdown, during which followers need twice their backlog to catch up
-/// because clients keep writing. It is below the five minutes after which a node stops regardless.
+/// Time limit for a graceful shutdown. It is generous because slow followers must catch up while
+/// clients keep writing, but stays below the five minutes after which a node stops regardless.
 const STOP_TIMEOUT: Duration = Duration::from_secs(280);
 const EFFECT_TIME: Duration = Duration::from_millis(30);
-/// The delay per write effect on a slow follower when clients use collections. One such command has
-/// up to about 64 effects, so at [`EFFECT_TIME`] three commands would exceed the failover limit
-/// even without a failure.
+/// The time that a slow follower takes to apply each record when clients use collections. One
+/// collection command writes up to about 64 records, so with the usual [`EFFECT_TIME`], three
+/// commands would exceed the failover limit even without a failure.
 const COLLECTION_EFFECT_TIME: Duration = Duration::from_millis(8);
 const NARROW: LinkFault = LinkFault::Narrow(8_000);
 

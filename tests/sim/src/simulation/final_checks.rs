@@ -21,7 +21,7 @@ use super::world::ClusterSimulation;
 const EXPIRY_MARGIN_MILLIS: u64 = 60_000;
 /// Time allowed for a healthy leader to notice that the clocks have advanced.
 const CLOCK_NOTICE_TIME: Duration = Duration::from_millis(1_000);
-/// Interval between scans for orphaned elements, whose collection no longer has a root record.
+/// Interval between scans for orphaned elements, whose collection has been deleted.
 const SEARCH_INTERVAL: Duration = Duration::from_millis(500);
 
 impl ClusterSimulation {

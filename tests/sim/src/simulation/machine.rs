@@ -348,7 +348,7 @@ impl Machine {
         Ok(records)
     }
 
-    /// Returns the key of an orphaned element, whose collection has no root record, if there is
+    /// Returns the key of an element whose collection has been deleted, if the store still contains
     /// one.
     ///
     /// # Errors

@@ -103,8 +103,10 @@ impl FaultyNetwork {
         self.set_faults(cut.into_iter().map(|link| (link, LinkFault::Cut)).collect());
     }
 
-    /// Replaces the set of link faults. When a link stops being throttled, new messages bypass its
-    /// queue, and the messages already queued arrive late, like those of a broken connection.
+    /// Replaces the set of link faults.
+    ///
+    /// If a link stops being throttled, new messages overtake the ones still queued on it, which
+    /// arrive late.
     pub fn set_faults(&self, faults: LinkFaults) {
         let mut state = self.state();
         let State { last, node_locations, faults: before, .. } = &mut *state;

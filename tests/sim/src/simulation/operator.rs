@@ -170,8 +170,8 @@ fn nodes_on(topology: &Topology, machine: MachineId) -> impl Iterator<Item = &No
     topology.nodes().filter(move |node| node.peer.to_string() == address)
 }
 
-/// Returns whether the removed node `gone` remains a member only of groups in which no other node
-/// could replace it.
+/// Returns whether the removed node `gone` is only still listed in Raft groups that have no other
+/// node to replace it with.
 pub fn is_only_placeholder(topology: &Topology, gone: NodeId) -> bool {
     let active = topology.nodes_in(NodeState::Active);
     topology.groups_of(gone).filter_map(|shard| topology.replicas(shard)).all(|group| {

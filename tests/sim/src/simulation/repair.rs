@@ -22,8 +22,8 @@ use super::world::ClusterSimulation;
 const ITEMS: usize = 40;
 const VALUE_LENGTH: usize = 200;
 const ITEMS_OF_BLOCK: usize = 3;
-/// Maximum distance in bytes from the flipped bit to the middle of the value after it. This is far
-/// enough to also hit the record's key, its header, or the preceding record.
+/// Maximum number of bytes before the middle of a value at which a bit is flipped. The range is
+/// large enough to also hit the record's key, its header, or the preceding record.
 const REACH: u64 = 200;
 const EFFECT_TIME: Duration = Duration::from_millis(30);
 const NARROW: LinkFault = LinkFault::Narrow(50_000);

@@ -1,8 +1,8 @@
 //! A scenario in which one node is down while another is being replaced over throttled links or
 //! onto a slow disk.
 //!
-//! The nemesis ends its faults before the copy checker would count a replica as missing, so this
-//! scenario provides an outage that lasts long enough.
+//! Randomly injected faults end too soon for a replica to count as missing, so this scenario
+//! provides a longer outage.
 
 use std::time::Duration;
 

@@ -261,8 +261,8 @@ impl Supervisor {
         }
     }
 
-    /// Wipes and rejoins the machines of removed nodes that remain in groups only because no other
-    /// node can replace them.
+    /// Wipes the machines of removed nodes and adds them back as new nodes, if their Raft groups
+    /// have no other node to replace them with.
     async fn recycle_removed_nodes(&mut self, cluster: &mut Cluster) {
         if !cluster.declares_nodes_lost() {
             return;

@@ -78,8 +78,8 @@ impl Scene {
         connection
     }
 
-    /// Sends a 3 kB write. The key has a TTL, so the leader also needs the shared clock and time
-    /// marks to serve it.
+    /// Sends a 3 kB write. The key has a TTL, so the write also depends on the nodes agreeing on
+    /// the time.
     fn write(&self, to: MachineId) -> SimulatedClientSocket {
         self.send(to, &format!("SET key {} EX 1000", "x".repeat(3_000)))
     }

@@ -34,9 +34,10 @@ struct TestNode {
     process: Option<Process>,
 }
 
-/// The `cluster-timeout` setting of the nodes, in seconds. A leader can be silent for half this
-/// time without being replaced. A failover takes up to twice the timeout, and the balancer waits
-/// for three times the timeout.
+/// The nodes' `cluster-timeout` setting, in seconds.
+///
+/// A leader can be silent for half this time without being replaced. A failover takes up to twice
+/// the timeout, and the balancer waits for three times the timeout.
 #[derive(Clone, Copy, Debug)]
 pub enum Timeouts {
     /// The production default, for tests that evaluate this default or tolerate elections at any

@@ -28,17 +28,17 @@ pub enum LinkCondition {
     Clear,
     /// Delays all data by the given duration.
     Late(Duration),
-    /// Simulates the loss of one in this many chunks, which holds up the data after it until it is
-    /// retransmitted.
+    /// Simulates packet loss for about one in every N chunks of data. Later data is held up until
+    /// the lost chunk is retransmitted.
     Lossy(u64),
     /// Limits throughput to this many bytes per second.
     Narrow(u64),
     /// Stalls all traffic without reporting an error to either side. The data is delivered once the
     /// fault ends.
     Dead,
-    /// Closes the connection at one in this many chunks.
+    /// Closes the connection on about one in every N chunks of data.
     Breaking(u64),
-    /// Flips a bit in one in this many chunks.
+    /// Flips a bit in about one in every N chunks of data.
     Noisy(u64),
 }
 
@@ -70,8 +70,8 @@ impl LinkProxies {
                 .map(|to| format!("addr add {}/32 dev lo\n", network.address(to)))
                 .collect();
             network.run_in_namespace(&network.host_namespace(from), || {
-                // Keep the machine from answering ARP requests on the bridge for the other
-                // machines' addresses, which it adds to its loopback interface.
+                // Each machine adds the other machines' addresses to its loopback interface. Stop
+                // it from answering ARP requests for those addresses on the bridge.
                 std::fs::write("/proc/sys/net/ipv4/conf/all/arp_ignore", "1").unwrap();
             });
             network.host_namespace(from).run_ip_commands(&own);

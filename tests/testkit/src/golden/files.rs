@@ -22,8 +22,9 @@ enum Update {
 pub fn check(directory: &Path, run: impl Fn(&str) -> String + Sync) {
     let scripts = scripts(directory);
     if env::var_os("ONLY").is_some() {
-        // No match is not an error, because `ONLY` may name a script of another crate. Write to
-        // stderr directly, since `eprintln` output is hidden for passing tests.
+        // It is not an error if no script matches, because `ONLY` may name a script in another
+        // crate. Report the count directly on stderr, since `eprintln` output is hidden for passing
+        // tests.
         let _ = writeln!(io::stderr(), "ONLY matches {} in {}", scripts.len(), directory.display());
     } else {
         assert!(!scripts.is_empty(), "there are no scripts in {}", directory.display());

@@ -48,8 +48,8 @@ struct PartialOrder {
     used: Rc<Vec<usize>>,
 }
 
-/// The answered calls in a partial order and the resulting value, regardless of which unanswered
-/// calls it used.
+/// A state of the linearizability search: which answered calls have been ordered, and the key's
+/// resulting value. It does not record which unanswered calls were used to get there.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct SearchPosition {
     /// The index of the first answered call that has not been ordered yet.

@@ -204,8 +204,8 @@ fn agrees_with_trying_every_order(ask: impl Fn(&mut Rng) -> Request) {
                 let request = ask(&mut random);
                 let begun = random.u64(..12);
                 let answer = any_answer(&mut random, request);
-                // An expiry never has a reply, and a replacement can only be checked exactly if it
-                // has one.
+                // An expiry never gets a reply. A replace operation must always get one here,
+                // because the checker is not exact for unanswered ones.
                 let is_answered = match request {
                     Expire(_) => false,
                     Replace(_) => true,

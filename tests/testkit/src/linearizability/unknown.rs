@@ -51,8 +51,8 @@ pub struct UnansweredCalls {
     adds: BTreeMap<u64, Vec<Open>>,
     removals: Vec<Open>,
     expiries: BTreeMap<u64, Vec<Open>>,
-    /// Sets and claims of values that no client has read, which can only explain that the key
-    /// existed.
+    /// Unanswered writes whose values no client ever read. They can only be used to explain why the
+    /// key existed, not what it contained.
     unseen: Vec<Open>,
 }
 
@@ -155,8 +155,8 @@ struct SequenceSearch<'a> {
 }
 
 impl SequenceSearch<'_> {
-    /// Returns a sequence of one unused call from `calls` for each operand in `numbers` that has
-    /// one.
+    /// For each operand in `numbers`, returns a one-call sequence if `calls` still has an unused
+    /// call with that operand.
     fn unused(
         &self,
         calls: &BTreeMap<u64, Vec<Open>>,

@@ -71,7 +71,8 @@ pub enum StoreContent {
     Nothing,
     /// The store contains replicas, or has in the past.
     Replicas,
-    /// The store contains replicas, but corruption hides some keys, so the node must be replaced.
+    /// The store contains replicas, but the node must be replaced because some corrupt records
+    /// cannot be traced to their keys.
     #[serde(rename = "damaged")]
     Corrupt,
 }
@@ -272,7 +273,8 @@ pub fn reject_cluster_directory(
     }
 }
 
-/// Returns whether the identity file records that corruption hides some keys.
+/// Returns whether the identity file marks the store as corrupt, which means that the node must be
+/// replaced.
 pub(crate) fn is_corrupt(identity_file: &IdentityFile) -> bool {
     matches!(identity_file.phase, MembershipPhase::Member { replicas: StoreContent::Corrupt, .. })
 }

@@ -33,8 +33,8 @@ const ELECTION: Timeout = Timeout::from_secs(2);
 /// Maximum number of shards or links that a report lists individually.
 const MAX_NAMED: usize = 8;
 
-/// The advice for shards that have lost their quorum. It covers both cases, because only the
-/// operator knows whether the data still exists.
+/// The advice shown for shards that have lost their quorum. Only the operator knows whether the
+/// missing nodes still have their data, so the text allows for either answer.
 pub const LOST_MAJORITY_ADVICE: &str = "if too few of the missing nodes still have their data, run \
     `aryavarth cluster recover` on a survivor (docs/recovery.md); otherwise start or reconnect them";
 
@@ -57,8 +57,8 @@ pub(crate) struct HealthEvidence<'n> {
     pub claimants: BTreeMap<NodeId, String>,
 }
 
-/// Returns why a follower cannot currently replace another replica according to its leader's
-/// report, along with the length of its silence or lag.
+/// Uses the leader's report to determine why a follower does not count as a live replica. Returns
+/// the reason, together with how long the follower has been unresponsive or how far it lags.
 pub(crate) fn missing_reason_from_report(
     led: &LeaderReport,
     node: NodeId,
@@ -78,8 +78,9 @@ fn catching_up(copies: &ReplicaSummary) -> impl Iterator<Item = u64> {
     copies.missing.iter().filter(|copy| copy.reason.is_catching_up()).map(|copy| copy.node)
 }
 
-/// Returns the nodes whose data replicas are running but cannot replace another replica. This
-/// includes silent replicas, because appends can time out on a slow link.
+/// Returns the nodes whose data replicas are running but too far behind to stand in for a failed
+/// replica. Unresponsive replicas are included, because their appends may just be timing out on a
+/// slow link.
 fn nodes_behind(copies: &BTreeMap<ShardId, ReplicaSummary>) -> BTreeSet<u64> {
     let of_data = copies.iter().filter(|(shard, _)| **shard != META_GROUP);
     let missing = of_data.flat_map(|(_, copies)| &copies.missing);
@@ -155,12 +156,12 @@ impl HealthEvidence<'_> {
         let outages: Vec<ShardOutage> =
             copies.iter().filter_map(|(shard, copies)| self.outage(*shard, copies)).collect();
         let unreachable = self.diagnoses();
-        // A stall comes first, because it explains the missing copies and the outages that it
-        // causes.
+        // List stalled nodes first, because a stall is the root cause of the missing replicas and
+        // outages that follow from it.
         let mut problems: Vec<Problem> = self.stalled_nodes().collect();
         problems.extend(self.outage_problems(&outages, &unreachable));
-        // List address claims early, because a claim may explain why its node is unreachable and
-        // then gives better advice.
+        // List unconfirmed address changes early. They may be the reason why a node is unreachable,
+        // in which case their advice is the most useful.
         problems.extend(self.unconfirmed_claims(|node| self.is_unreachable(node)));
         problems.extend(self.node_problems(&copies, &outages, &unreachable));
         problems.extend(self.refused_connections(&unreachable));
@@ -303,8 +304,8 @@ impl HealthEvidence<'_> {
                 *seconds = missing.seconds.max(*seconds);
             }
         }
-        // The copies of a stalled node are silent or behind because of the stall, which has its own
-        // advice.
+        // Do not report the unresponsive or lagging replicas of a stalled node. They are a symptom
+        // of the stall, which is reported separately.
         causes.retain(|(node, reason), _| {
             !matches!(reason, MissingReason::Silent | MissingReason::Behind)
                 || self.stall(NodeId(*node)).is_none()

@@ -15,7 +15,8 @@ use crate::status::{Diagnosis, Problem, ShardOutage, UnreachableCause};
 /// Maximum number of problems to report about running nodes that reject connections.
 const MAX_REFUSALS: usize = 8;
 
-/// Replaces the advice to recover if the nodes of the missing majority are all still running.
+/// The advice shown when the quorum is lost although all missing nodes are still running. It
+/// replaces the usual advice to force a recovery.
 const MISCONFIGURED_MAJORITY_ADVICE: &str = "the missing nodes are running but cannot connect, so \
     no recovery is needed: correct the settings as described below";
 
@@ -31,9 +32,11 @@ enum LastResort {
 }
 
 impl HealthEvidence<'_> {
-    /// Returns the most informative finding about each node. For a node that is not unreachable,
-    /// only a misconfiguration or a second cluster counts: other failures are transient, or concern
-    /// a removed node whose address has been reused.
+    /// Returns the most informative connection failure that probes have found for each node.
+    ///
+    /// Unless a node is unreachable, it is only reported if it is misconfigured or belongs to a
+    /// second cluster. Other failures are either transient or concern a removed node whose address
+    /// has been reused.
     pub(super) fn diagnoses(&self) -> Vec<Diagnosis> {
         let observers = self.heartbeats.iter().filter(|(node, _)| self.is_reachable(**node));
         let mut best: BTreeMap<u64, Diagnosis> = BTreeMap::new();
@@ -59,8 +62,8 @@ impl HealthEvidence<'_> {
         self.node_reachability.get(&node) == Some(&Reachability::Unreachable)
     }
 
-    /// Adds the cause to the problem of an unreachable node, and replaces the advice to start the
-    /// node unless that is indeed the remedy.
+    /// Adds the diagnosed cause to the problem report for an unreachable node. If starting the node
+    /// would not help, the default advice to start it is replaced.
     pub(super) fn with_cause(
         &self,
         problem: Problem,
@@ -80,8 +83,9 @@ impl HealthEvidence<'_> {
         }
     }
 
-    /// Returns the problems of nodes that reject connections without counting as unreachable: their
-    /// own connections still work, or they have been away for so long that they were removed.
+    /// Reports nodes that reject incoming connections but are not marked as unreachable. This
+    /// happens if a node's outgoing connections still work, or if it was offline for so long that
+    /// it was removed.
     pub(super) fn refused_connections(&self, diagnoses: &[Diagnosis]) -> Vec<Problem> {
         let others = diagnoses.iter().filter(|it| !self.is_unreachable(NodeId(it.node)));
         others

@@ -36,7 +36,7 @@ pub(crate) struct LocalHealth {
     /// Number of replicas that have not caught up since startup.
     pub(crate) behind: AtomicUsize,
     pub(crate) is_disk_full: AtomicBool,
-    /// Since when every report has found the disk full.
+    /// The time since which the disk has been continuously full, or `None` if it is not full.
     full_since: Mutex<Option<Instant>>,
     pub(crate) large_packets: Mutex<LargePackets>,
     /// Why the backup of the shards that this node leads is failing or stale.
@@ -137,10 +137,11 @@ impl LocalHealth {
         self.behind.load(Ordering::Relaxed)
     }
 
-    /// Whether the disk is full, and compaction is not about to change that. A leader that merely
-    /// compacts later than its followers should keep its leadership, and with it its clients.
+    /// Returns whether the disk is full and compaction is not about to free space. A leader that
+    /// merely compacts later than its followers should not lose its leadership and its client
+    /// connections.
     fn stays_full(&self) -> bool {
-        /// Time after which the garbage is assumed to be impossible to free.
+        /// How long to wait for compaction to free disk space before assuming that it cannot.
         const MAX_COMPACTION_WAIT: Duration = Duration::from_secs(10);
         let store = &self.context.store;
         if !store.space().is_ok_and(|space| space.fullness >= DiskFullness::Full) {

@@ -49,9 +49,9 @@ fn leads_a_move(topology: Option<&Topology>, reports: &[LeaderReport]) -> bool {
     led.any(|group| group.running.is_some())
 }
 
-/// Returns the shutdown message for a heartbeat sender that has been removed from the topology.
-/// While any shard is down, a removed node that still has keys is left running, so that a recovery
-/// can use them.
+/// Returns the message that tells a removed node to shut down when it sends a heartbeat. No message
+/// is returned if the node still stores keys and a shard is down, because a recovery may need those
+/// keys.
 fn removal_notice(
     known: &KnownState,
     myself: NodeId,

@@ -37,7 +37,8 @@ pub(crate) struct MovedNodeFinder {
     contacts: Arc<[String]>,
     /// Targets to which an address claim is currently in flight.
     under_way: Mutex<BTreeSet<Target>>,
-    /// The addresses of the processes whose objection has been logged.
+    /// The addresses of peers that have rejected this node's address claim and for which the
+    /// rejection has already been logged.
     logged: Mutex<BTreeSet<String>>,
 }
 
@@ -108,8 +109,9 @@ impl MovedNodeFinder {
         let verdict = claims::submit_claim(&context.options, Some(node), claim, address).await?;
         match &verdict {
             ClaimVerdict::Accepted(_) => {}
-            // Shut down only if the cluster is not responding to this node. Otherwise, the other
-            // process may be the copy.
+            // Another process is running with this node's identity. Shut down only if the cluster
+            // is not responding to us, because otherwise the other process may be the one that runs
+            // on a copied directory.
             ClaimVerdict::Duplicate { running_at } if self.service.knowledge.is_cut_off_from_voters() => {
                 let running_at = running_at.clone();
                 let directory = context.options.data_dir.directory().to_owned();

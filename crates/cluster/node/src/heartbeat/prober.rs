@@ -69,8 +69,8 @@ impl PeerProber {
         let known = knowledge.lock();
         let Some(topology) = known.topology.as_deref() else { return BTreeMap::new() };
         let mut unconfirmed: Vec<NodeId> = known.probes.keys().copied().collect();
-        // Overdue nodes are not unreachable yet, so the cause is usually known by the time they
-        // are.
+        // Start probing as soon as a node's heartbeat is overdue, so that the cause is usually
+        // known by the time the node is declared unreachable.
         let overdue = relay::overdue_nodes(&known, knowledge.id());
         let mut silent: Vec<NodeId> = overdue.into_iter().map(NodeId).collect();
         if is_meta_voter(&known, knowledge.id()) {

@@ -87,8 +87,9 @@ pub(crate) fn receive_heartbeat(
             if from != service.knowledge.id()
                 && noted.is_some_and(|noted| noted.peer.to_string() != peer)
             {
-                // Only a node of an earlier build gets here without a claim, because its requests
-                // do not state its address. Connect to the new address before the topology has it.
+                // The sender runs an older build, whose requests do not state its address, so no
+                // address claim was checked. Use the new address immediately, without waiting for
+                // the topology to record it.
                 service.node.roster().set_address(from, peer);
             }
             if is_urgent || (is_awaited && service.meta.is_local_leader()) {
@@ -120,17 +121,17 @@ pub(crate) fn receive_heartbeat(
     news
 }
 
-/// Returns whether the cluster elected leaders while this node was away, and this node may not have
-/// discovered yet that it has writes they lack. In that state, it must not shut down a node on
-/// which the others rely.
+/// Returns whether this node's view may be outdated because the cluster elected new leaders while
+/// it was offline. The node may have writes that the new leaders lack without knowing it yet, so it
+/// must not order another node to shut down.
 fn may_be_outdated(service: &HeartbeatService, meta_term: u64) -> bool {
     meta_term > service.heartbeats.meta_term_at_start
         && service.knowledge.since.elapsed()
             < service.knowledge.timing().scale(CONTRADICTION_TIMEOUT)
 }
 
-/// Builds a heartbeat response with whatever is new to a node that has the topology of `epoch` and
-/// the given digests.
+/// Builds a heartbeat response that contains only the information that the sender lacks, judging by
+/// the sender's topology `epoch` and digests.
 fn news(
     service: &HeartbeatService,
     epoch: u64,

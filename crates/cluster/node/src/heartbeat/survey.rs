@@ -45,9 +45,9 @@ impl GroupSurvey {
         }
     }
 
-    /// Returns whether `newer` has nothing to add, so that this survey can be kept along with its
-    /// record of who has received it. During a move the reports are always sent, because their
-    /// arrival wakes the reconciler.
+    /// Returns whether the `newer` survey contains no new information. If so, this survey is kept
+    /// and its reports need not be sent again. Always returns false while replicas are being moved,
+    /// because the reconciler is woken by arriving reports.
     pub fn is_confirmed_by(&self, newer: &GroupSurvey) -> bool {
         !self.leads_a_move
             && !newer.leads_a_move

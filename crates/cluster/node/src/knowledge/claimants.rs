@@ -7,8 +7,8 @@ use std::time::Duration;
 use aryavarth_topology::NodeId;
 use tokio::time::Instant;
 
-/// How long a claimant is shown after its last claim. A waiting process repeats its claim more
-/// often.
+/// How long an unconfirmed address claim stays in the cluster status. A process that is still
+/// waiting for confirmation resends its claim before this time has passed.
 const SHOWN_FOR: Duration = Duration::from_secs(30);
 
 /// The most recent unaccepted claim for each node, with the time at which it arrived.
@@ -16,13 +16,14 @@ const SHOWN_FOR: Duration = Duration::from_secs(30);
 pub(crate) struct PendingAddressClaims(BTreeMap<NodeId, (SocketAddr, Instant)>);
 
 impl PendingAddressClaims {
-    /// Records a claim. Returns true unless the node already had a recent claimant.
+    /// Records that an unconfirmed process at `peer` claims to be `node`. Returns false if there
+    /// was already a recent claim for that node.
     pub fn record_claim(&mut self, node: NodeId, peer: SocketAddr, now: Instant) -> bool {
         self.0.retain(|_, (_, at)| now.duration_since(*at) < SHOWN_FOR);
         self.0.insert(node, (peer, now)).is_none()
     }
 
-    /// Forgets the claimant of a node whose address has been decided.
+    /// Discards the pending address claim for `node`, once the node's address has been settled.
     pub fn forget(&mut self, node: NodeId) {
         self.0.remove(&node);
     }

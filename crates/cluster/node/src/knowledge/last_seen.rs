@@ -36,9 +36,10 @@ pub struct LastSeen {
     /// configuration's log index. Leaders of different terms may report different indexes for the
     /// same membership.
     memberships: BTreeMap<u16, (u64, Option<u64>)>,
-    /// Counts the changes of the health of nodes, and those changes of their reports that
-    /// [can affect a decision](LeaderReport::is_equivalent_to). Each change makes the leader of the
-    /// meta group examine all shards, so ordinary writes and repeated reports must not count.
+    /// A counter that increases when a node's health changes or a leader's report changes
+    /// [significantly](LeaderReport::is_equivalent_to). Every increase makes the meta group's
+    /// leader re-examine all shards, so ordinary writes and repeated reports must not affect the
+    /// counter.
     revision: u64,
 }
 
@@ -63,9 +64,10 @@ struct NodeRecord {
 struct Challenger {
     run: u64,
     since: Instant,
-    /// The time of the challenger's last heartbeat.
+    /// When the last heartbeat arrived from the second process that claims to be this node.
     at: Instant,
-    /// Number of heartbeats received from the original process since the challenger appeared.
+    /// Number of heartbeats received from the node's original process since a second process
+    /// claimed the same identity.
     answers: u32,
 }
 
@@ -275,7 +277,8 @@ impl NodeRecord {
         }
         if let Some(challenger) = &mut self.challenger {
             challenger.answers += 1;
-            // Forget an old challenger, so that any later one is evaluated from scratch.
+            // Forget a competing process that appeared long ago, so that any later claim to this
+            // node's identity is evaluated from scratch.
             if now.duration_since(challenger.since) > 20 * gap {
                 self.challenger = None;
             }

@@ -25,8 +25,8 @@ impl KnownState {
     /// part of a snapshot.
     pub(crate) fn broken_voters(&self, topology: &Topology, led: &LeaderReport) -> NodeSet {
         let is_recent = |ms: &u64| Duration::from_millis(*ms) < self.timing.scale(FAILURE_TIMEOUT);
-        // A short silence does not prove that a voter is alive, because the silence timer restarts
-        // with each new leader.
+        // A voter that has been silent only briefly may still be dead, because every new leader
+        // restarts the timer that measures the silence.
         let follows = |node: &u64| {
             led.caught_up.contains(node)
                 || led.silence_ms.get(node).is_some_and(is_recent)

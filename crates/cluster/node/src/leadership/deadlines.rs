@@ -28,9 +28,9 @@ const SECOND: u64 = 1000;
 /// Deadlines within this many milliseconds are tracked individually. This is longer than two passes
 /// of the expiry sweep.
 const HORIZON: u64 = 90 * SECOND;
-/// Number of seconds after a command during which its slot range is assumed to have expiring keys.
-/// This is needed because the store does not know the deadlines inside values, and because a key
-/// may expire between two updates.
+/// For this many seconds after a command, the command's slot range is assumed to contain expiring
+/// keys. This covers expiry times stored inside values, which the store cannot see, and keys that
+/// expire between two calls to `update`.
 const SECONDS_IN_USE: u64 = 3;
 /// Number of seconds for which a past deadline is retained. By then, the leader has either written
 /// a time mark that covers it or stopped serving.
@@ -54,12 +54,13 @@ struct Known {
     until: u64,
 }
 
-/// The shards whose time marks have to be read, to find out whether they cover a certain time.
+/// The shards in which a key may expire by a given time. Only their time marks, the replicated
+/// limits on key expiry, need to be checked.
 #[derive(Debug, PartialEq, Eq)]
 pub struct ExpiringShards {
     pub shards: BTreeSet<ShardId>,
-    /// All other shards are covered up to this time, whatever their marks are. `None` if there are
-    /// no others.
+    /// The time up to which no key expires in any of the unlisted shards, or `None` if all shards
+    /// are listed.
     pub others_until: Option<UnixMillis>,
 }
 
@@ -130,8 +131,8 @@ impl Deadlines {
     pub fn update(&self, limit: UnixMillis) {
         let mut known = self.known.lock();
         let now = self.store.now().0;
-        // Read the far deadline first so that none is missed, because a deadline is reported as
-        // near before it stops counting as far.
+        // Read the earliest distant deadline before the near ones. An approaching deadline is added
+        // to the near set before it stops counting as distant, so this order cannot miss any.
         known.until = self.reports.earliest_far().saturating_sub(1).min(limit.0);
         // With a single shard, treat all deadlines as far. Such a shard always writes time marks
         // anyway, and writers can report far deadlines without a lock.

@@ -146,8 +146,8 @@ impl TimeMarkKeeper {
         }
     }
 
-    /// Maintains the time marks of the shards that this node leads, and transfers leadership of any
-    /// shard that it cannot serve.
+    /// Keeps renewing the time marks (the replicated limits on key expiry) of the shards that this
+    /// node leads. If the node cannot serve a shard, it transfers the leadership to another node.
     pub(crate) async fn run(mut self) {
         while !self.lifetime.is_stopping() {
             self.lifetime.sleep_unless_stopping(time_marks::INTERVAL).await;

@@ -51,7 +51,8 @@ use crate::local_shards::LocalShards;
 use crate::timeouts::PROMPT_TIMEOUT;
 use crate::{planted, reserved};
 
-/// Interval between two checks of the marks.
+/// Interval between checks of whether any shard's time mark, its replicated limit on key expiry,
+/// needs to be renewed.
 pub const INTERVAL: Duration = Duration::from_millis(200);
 /// How far ahead of the clock a time mark is set. This is no longer than the time for which a shard
 /// is leaderless during a failover.
@@ -82,7 +83,8 @@ pub struct TimeMarks {
     /// The latest mark that this node has proposed for each shard. It keeps marks from moving
     /// backwards when proposals overlap.
     proposed: Mutex<BTreeMap<ShardId, UnixMillis>>,
-    /// Shards that are about to be transferred. Their marks are not raised.
+    /// Shards whose leadership is about to be transferred, and whose time marks must therefore not
+    /// advance.
     leaving: Mutex<BTreeSet<ShardId>>,
     /// For each shard, the current term and the mark at the start of that term. Earlier leaders
     /// treated no key with a later deadline as expired.
@@ -160,8 +162,8 @@ impl TimeMarks {
     /// Waits until the clock reaches the shard's time mark, while this node keeps serving requests.
     /// The next leader's clock starts at the mark, so keys would otherwise expire early.
     pub async fn wait_until_mark_reached(&self, shard: ShardId) -> FrozenMarkGuard<'_> {
-        // A transfer has no election timeout between the two leaders, so even a key that has only
-        // just been written needs a mark.
+        // Unlike a failover, a transfer lets the next leader start without waiting for an election
+        // timeout. The time mark must therefore cover even a key that has only just been written.
         let is_idle = self.mark_or_none(shard) < self.ahead(Duration::ZERO);
         if is_idle && self.store.may_have_expiring_keys() && self.shards.get(shard).is_ready() {
             let next = self.store.now().max(self.ahead(self.timing.scale(MIN_LEAD)));
@@ -366,9 +368,9 @@ impl TimeMarks {
         self.take_over_again().await
     }
 
-    /// Lets the clock run up to the earliest time that the marks of the led shards cover. A mark
-    /// that could not be raised therefore stops the clock, unless its shard has no lease and is
-    /// retired.
+    /// Caps the store's clock at the earliest time allowed by the time marks of the shards that
+    /// this node leads. A mark that cannot be renewed therefore stops the clock, unless this node
+    /// has lost that shard's lease and stops serving it.
     fn limit_clock(&self) {
         let _setting = self.setting();
         let now = self.ahead(Duration::ZERO);
@@ -399,13 +401,15 @@ impl TimeMarks {
         shards.filter(|shard| self.shards.get(*shard).is_ready())
     }
 
-    /// Returns the time that the mark of each [ready shard](TimeMarks::ready_shards) covers.
+    /// Returns, for each [ready shard](TimeMarks::ready_shards), the time up to which its time mark
+    /// allows the clock to advance.
     fn ready_marks(&self) -> Vec<(ShardId, UnixMillis)> {
         self.ready_shards().map(|shard| (shard, self.covered(shard))).collect()
     }
 
-    /// Forces a new takeover of a shard that has no lease, because its mark cannot be raised and
-    /// would stop the clock for all other shards. Returns whether the shard was retired.
+    /// Stops serving a shard whose leader lease has expired, until this node takes it over again.
+    /// Without a lease, the shard's time mark cannot be renewed and would hold back the clock for
+    /// all other shards. Returns whether serving was stopped.
     fn retire(&self, shard: ShardId) -> bool {
         let local = self.shards.get(shard);
         let has_no_lease = local.lease().is_none();
@@ -447,9 +451,9 @@ impl TimeMarks {
         refused
     }
 
-    /// Returns the free-running clock plus `span`. The node's effective time is not used, because
-    /// it may have been advanced to a previous mark, so that every failover would push it further
-    /// ahead.
+    /// Returns the time `span` from now according to the unadjusted clock. The store's clock is
+    /// unsuitable because a failover may have advanced it to the previous leader's time mark, and
+    /// such jumps would accumulate.
     fn ahead(&self, span: Duration) -> UnixMillis {
         UnixMillis(self.store.clock().free_running_time().0 + span.as_millis() as u64)
     }

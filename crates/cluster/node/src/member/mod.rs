@@ -230,9 +230,9 @@ impl Member {
         };
         let member = Arc::new(Member::from_base(base, clocks, Arc::new(rollback), &split));
         member.base.meta_client.set_responder(Arc::<Member>::downgrade(&member));
-        // Give the host the newest known topology first, because it treats its first one as the
-        // state before the restart. The meta group, which is followed from here on, may start with
-        // an older one.
+        // Pass the newest known topology to the server first, because the server treats the first
+        // topology that it receives as the state before the restart. The local replica of the meta
+        // group may initially report an older one.
         if let Some(topology) = &known {
             member.base.context.host.adopt(topology);
         }

@@ -276,9 +276,9 @@ impl AddressGuard {
         let known_addresses = [bound.clone(), registered.map(|it| it.peer.to_string())];
         let contacts = {
             let state = self.state.lock();
-            // Compare against the old addresses of all nodes, because the topology swaps two nodes'
-            // addresses when one takes over the other's. A binding to a new address means that
-            // another member has already located the node.
+            // Check whether the node is still known only by an old address. If it has a new one,
+            // another member has already located it. All nodes' old addresses are compared, because
+            // the topology swaps two addresses when one node takes over another's.
             let is_awaited = state.awaited.contains(&node)
                 && state.old_addresses.values().any(|old| bound.as_ref() == Some(old));
             if known_addresses.contains(&Some(peer.to_string()))

@@ -47,9 +47,9 @@ const MARK_TEXT: &str =
 const CLAIM_TIMEOUT: Timeout = Timeout::from_secs(5);
 /// How long the lookup of a host name may take.
 const LOOKUP_TIMEOUT: Timeout = Timeout::from_secs(2);
-/// How long members must keep rejecting an address claim before the directory is marked as
-/// unconfirmed. Even a node that has really moved is rejected briefly, until its old process times
-/// out and the members' name lookups return the new address.
+/// How long members must keep rejecting this node's new address before its directory is marked as
+/// unconfirmed. A brief rejection is normal after a move, until the old process times out and DNS
+/// returns the new address.
 const LASTING_OBJECTION: Duration = Duration::from_secs(20);
 /// Delay before a process whose address has not been accepted resends its claim.
 const RETRY_DELAY: Duration = Duration::from_millis(500);

@@ -171,8 +171,9 @@ async fn report(stop: &GracefulStop, group: &Group) -> Option<LeaderReport> {
     }
 }
 
-/// Returns whether `node` is healthy enough to catch up on `shard`. The node is asked directly,
-/// because one that has just stopped has not timed out yet, while one on a slow link may have.
+/// Returns whether `node` is healthy enough to catch up on `shard`. The node is asked directly
+/// because heartbeat timeouts can mislead: a node that has just stopped still looks alive, and a
+/// node on a slow link may look dead.
 async fn can_catch_up(stop: &GracefulStop, node: NodeId, shard: ShardId) -> bool {
     match ask(stop, node, &PeerRequest::Health).await {
         Some(PeerResponse::Health(health)) => {

@@ -108,9 +108,9 @@ pub(crate) async fn listen(
     started.inspect_err(|error| tracing::warn!(%error, "cannot use the peer address")).ok()
 }
 
-/// Starts a probe listener in a process that has neither a cluster nor a contact address. If the
-/// process is a former node that lost its volume, this lets its cluster distinguish it from one
-/// that is not running.
+/// Starts answering connectivity probes in a process that has neither a cluster nor an address to
+/// join. This lets a cluster tell a node that has lost its data volume from a node that is not
+/// running.
 pub(crate) async fn listen_without_cluster(options: &ClusterOptions) -> Option<ProbeListener> {
     // This process has no identity yet. Reporting an empty `join` list prevents other processes
     // from bootstrapping a cluster with it.

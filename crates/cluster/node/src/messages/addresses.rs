@@ -18,8 +18,8 @@ pub struct AddressClaim {
 /// The decision of a member on an [`AddressClaim`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ClaimVerdict {
-    /// The member accepts the process as the node. It states its own identity in return, because
-    /// it may have moved as well.
+    /// The member accepts that the process is the node it claims to be. The response carries the
+    /// member's own identity and address, which may have changed as well.
     Accepted(AddressClaim),
     /// The member has no evidence that the process is the node, or still receives heartbeats from
     /// another address.

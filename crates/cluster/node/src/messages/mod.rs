@@ -533,8 +533,8 @@ pub struct HeartbeatResponse {
     /// leader of the meta group.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub relayed_summary: Option<HealthSummary>,
-    /// The sequence number of the heartbeat whose leader reports the responding node still holds
-    /// unmodified.
+    /// The sequence number of the heartbeat from which the responding node has cached the sender's
+    /// leader reports. The sender may omit the reports until they change.
     pub led_as_in: Option<u64>,
     /// How long the sender may wait before its next heartbeat to the responding node, in
     /// milliseconds.

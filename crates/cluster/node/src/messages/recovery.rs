@@ -58,8 +58,8 @@ pub struct SurvivorReport {
 pub struct SurvivingReplica {
     /// The replica's last log entry, or `None` if it has not received its first snapshot.
     pub last: Option<TermAndIndex>,
-    /// If set, an installed snapshot contains some effects of entries up to this index that the
-    /// replica's log does not contain.
+    /// If set, the replica's data is partly ahead of its log: an installed snapshot may reflect
+    /// entries up to this index that the log does not contain yet.
     pub horizon: Option<u64>,
     pub voter_sets: Vec<BTreeSet<u64>>,
     pub split_off: BTreeSet<u16>,

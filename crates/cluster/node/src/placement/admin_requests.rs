@@ -143,8 +143,9 @@ async fn transfer_and_wait(
     loop {
         let leader = service.knowledge.lock().leaders.get(&shard).copied();
         let (term, leader) = leader.ok_or(NodeError::NoLeader)?;
-        // Send the order even if `to` is already the leader, because it rejects the order while an
-        // earlier one is still transferring leadership away.
+        // Request the transfer even if `to` is already the leader. An earlier request may still be
+        // moving leadership away from `to`, and in that case this request is rejected instead of
+        // wrongly reporting success.
         let action = PlacementAction::Transfer { shard: shard.0, to: to.0 };
         match reconciler::send_order(service, leader, term, None, action).await {
             Ok(()) => return Ok(()),

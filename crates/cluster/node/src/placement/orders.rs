@@ -32,7 +32,8 @@ const PREPARE_TIMEOUT: Timeout = Timeout::from_secs(3);
 /// Interval between checks of whether the destination node has created its Raft group.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Executes an order, unless it is outdated.
+/// Executes a placement order from the leader of the meta group, unless the cluster state on which
+/// the order was based has changed.
 pub(crate) async fn execute_order(
     service: &Arc<PlacementService>,
     order: PlacementOrder,

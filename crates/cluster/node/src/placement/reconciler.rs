@@ -238,9 +238,9 @@ fn address_or_zone_change(
             client: client.clone(),
             peer: peer.clone(),
         };
-        // The topology can swap addresses between two nodes only if every new address belongs to
-        // the other node. If just one does, fall back on changing the client and peer addresses
-        // separately.
+        // The topology allows two nodes to swap addresses only if both the new client address and
+        // the new peer address belong to the other node. Otherwise, the two addresses must be
+        // changed separately.
         let changes = if (&node.client, &node.peer) != (&client, &peer) {
             vec![set(&client, &peer), set(&client, &node.peer), set(&node.client, &peer)]
         } else if node.zone != zone {

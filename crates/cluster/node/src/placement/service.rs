@@ -31,7 +31,8 @@ pub(crate) struct PlacementService {
     pub(super) reports: Arc<LeaderReports>,
     pub(super) replicas: Arc<ReplicaService>,
     pub(super) finalizer: Arc<UpgradeFinalizer>,
-    /// Shards for which an order is being executed.
+    /// The shards on which this node is currently executing a placement order, such as a membership
+    /// change or a leadership transfer.
     pub(super) acting: Mutex<BTreeSet<ShardId>>,
 }
 

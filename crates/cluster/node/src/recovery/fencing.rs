@@ -46,7 +46,8 @@ fn addresses_of_members(topology: &Topology) -> BTreeSet<String> {
     members(topology).map(|node| node.peer.to_string()).collect()
 }
 
-/// Returns whether a notice comes from the real survivors, rather than from copies of them.
+/// Returns whether a recovery notice was sent by the cluster's real surviving nodes, rather than by
+/// nodes running on copies of their data directories.
 async fn is_authentic(
     service: &RecoveryService,
     topology: &Topology,
@@ -63,8 +64,9 @@ async fn is_authentic(
             knows_a_survivor = true;
         }
     }
-    // If this node has removed all survivors, it has no addresses to compare, so it trusts the
-    // notice unless the recovery ran at an unrecorded address.
+    // If none of the surviving nodes is still in our topology, their addresses cannot be verified.
+    // Trust the notice in that case, unless the recovery was run at an address unknown to the
+    // cluster.
     knows_a_survivor || !notice.was_run_elsewhere
 }
 

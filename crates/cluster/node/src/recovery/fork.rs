@@ -220,8 +220,8 @@ fn check_complete(
     Ok(())
 }
 
-/// Applies the whole log of each chosen replica, because any of its entries may have been
-/// acknowledged. Returns the final topology and plan, which these entries may have changed.
+/// Applies the entire log of each chosen replica, because any entry may have been acknowledged to a
+/// client. Applying entries can change the topology and the recovery plan, so both are returned.
 fn apply_logs(
     directories: &Directories,
     mut plan: RecoveryPlan,
@@ -367,9 +367,10 @@ impl Directory {
         self.data_dir.directory().display()
     }
 
-    /// Makes the directory a node of the new cluster. The replicas that were not chosen are
-    /// discarded, because two of them could otherwise elect a leader of their own. The node deletes
-    /// their keys after it has started.
+    /// Converts this directory into a node of the new cluster.
+    ///
+    /// Replicas that the plan did not choose are discarded, because two such replicas could elect a
+    /// competing leader. The node deletes their keys after startup.
     fn join(&self, topology: &Topology, plan: &RecoveryPlan) -> Result<ForkedNode, NodeError> {
         let mut shards = Vec::new();
         for shard in self.groups.shards() {

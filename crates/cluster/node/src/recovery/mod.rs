@@ -55,8 +55,9 @@ const STEP_TIMEOUT: Timeout = Timeout::from_secs(120);
 /// Number of seemingly unassigned node ids that are also excluded when the meta group is recovered,
 /// because its lost majority may have admitted nodes that no survivor knows about.
 const UNKNOWN_NODES: u64 = 100;
-/// Maximum number of recovery rounds. Separate rounds restart groups with replicas, groups split
-/// off from them and empty groups, and the rest are a safety margin.
+/// Maximum number of rounds in one recovery. Up to three are normally needed: one for groups with
+/// surviving replicas, one for groups split off from those, and one for groups with no data left.
+/// The rest are a safety margin.
 const MAX_ROUNDS: usize = 8;
 
 /// A description of a recovery plan, together with the code that confirms it.

@@ -96,9 +96,11 @@ impl RecoveryPlan {
         whole.max_by_key(|(node, it)| (it.last, !self.survivors[node].is_corrupt, Reverse(*node)))
     }
 
-    /// Returns the replica to recover from, which is normally the newest. If a snapshot left that
-    /// one with partial effects of later entries, a consistent replica is preferred, unless it lags
-    /// by more than that many entries or has missed a split.
+    /// Returns the replica to recover from, which is normally the most up to date.
+    ///
+    /// That replica may be inconsistent, because a snapshot can partly reflect the next N entries
+    /// that are not in its log yet. A consistent replica is then preferred, unless it is more than
+    /// N entries behind or has missed a split.
     fn best(&self, shard: u16) -> Option<(u64, &SurvivingReplica)> {
         let (node, newest) = self.newest(shard)?;
         let Some(horizon) = newest.horizon else { return Some((node, newest)) };
@@ -188,9 +190,9 @@ impl RecoveryPlan {
         self.shards.groups().any(|known| known.0 == shard) && !self.groups.contains_key(&shard)
     }
 
-    /// Drops groups that are missing from the `earlier` plan, unless a `lost` node votes in them.
-    /// They come from a concurrent split, and other survivors may be about to create their
-    /// replicas.
+    /// Removes groups that have appeared since the `earlier` plan, unless one of their voters is
+    /// `lost`. Such groups were created by a concurrent split, and the surviving nodes may be about
+    /// to create their replicas.
     pub fn skip_new_groups(&mut self, earlier: &RecoveryPlan, lost: &BTreeSet<u64>) {
         let mut groups = std::mem::take(&mut self.groups);
         groups.retain(|shard, _| {

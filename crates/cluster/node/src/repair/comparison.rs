@@ -101,8 +101,8 @@ impl ReplicaComparer {
         }
     }
 
-    /// Runs any comparison that is due for `group`, in parts of `width` out of the shard's
-    /// `ShardFraction::WHOLE` slices.
+    /// Compares the replicas of `group` if a comparison is due. Each comparison covers the fraction
+    /// `width / ShardFraction::WHOLE` of the shard.
     async fn visit(&mut self, group: &Group, width: u64) {
         let shard = group.shard();
         if self.delayed.contains_key(&shard) || !self.service.context.store.clock().is_set() {
@@ -172,8 +172,8 @@ impl ReplicaComparer {
             outcome.add(compare(service, group, ShardFraction(start..start + width)).await?);
         }
         let state = outcome.disputed.map(|_| ReplicaDivergence::Disputed);
-        // Deciding whether a dispute exists requires all voters, because an absent one may resolve
-        // it or be its cause.
+        // Whether the replicas disagree without a majority can only be decided if all voters
+        // respond. A missing voter might break the tie, or might be the one that differs.
         let needs_all = state.is_some() || known == ReplicaDivergence::Disputed;
         if outcome.outvoted.contains(&node.0)
             || outcome.absent.contains(&node.0)

@@ -96,8 +96,9 @@ pub(super) async fn identify(
     ))
 }
 
-/// Identifies unreadable keys from local data only. Tries correction by checksum first and then,
-/// for keys whose hash is known, the remains of the record and the unapplied log entries.
+/// Tries to determine the keys of corrupt records without asking other nodes. It first attempts to
+/// correct each record using its checksum. If only the key's hash is known, it looks for a matching
+/// key in the damaged record and in the unapplied log entries.
 fn identify_locally(
     store: &KvStore,
     diagnoses: Vec<CorruptionDiagnosis>,
@@ -133,8 +134,8 @@ fn identify_with(
     }
     resolve(diagnoses, |hidden| {
         let apparent = hidden.apparent();
-        // A key that the next unapplied entry sets may be new, whereas all other candidates must
-        // already exist in this replica.
+        // Keep only the candidate keys that must already exist in this replica. A key that an
+        // unapplied log entry is about to set may be new, so it is excluded.
         let certain = candidates.matching(hidden, |_, it| it.is_removed_next != Some(false));
         let likely =
             candidates.matching(hidden, |_, it| it.is_on_peer || it.is_removed_next == Some(true));

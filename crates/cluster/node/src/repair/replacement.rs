@@ -122,8 +122,9 @@ pub(crate) fn mark_for_replacement(
     let MembershipPhase::Member { cluster, node, shards, replicas } = identity_file.phase else {
         return Err(NodeError::NoCluster);
     };
-    // Refuse locally only in a single-node cluster. Otherwise the other nodes know better whether
-    // this is still the only replica.
+    // Reject the replacement here only in a single-node cluster. In a larger cluster, leave the
+    // decision to the other nodes, which know whether this node still has the only replica of a
+    // shard.
     if let Some(shard) =
         shard_with_only_replica_on(topology, node).filter(|_| topology.nodes().len() == 1)
     {

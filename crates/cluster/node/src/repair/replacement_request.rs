@@ -72,8 +72,9 @@ impl ReplacementRequester {
 
     async fn request_replacement(&self) -> Result<(), NodeError> {
         let Some(topology) = self.service.knowledge.topology() else { return Ok(()) };
-        // The node is already shutting down, which may take a while. Reporting now that it stays
-        // would allow a second node to leave.
+        // This node is already shutting down to be replaced, which may take a while. It must not
+        // withdraw its request to leave, or the cluster could allow a second node to leave at the
+        // same time.
         if matches!(self.service.identity_file.lock().phase, MembershipPhase::Replacing { .. }) {
             return Ok(());
         }
@@ -128,8 +129,8 @@ impl ReplacementRequester {
 
 // The following functions run on the leader of the meta group.
 
-/// Grants a corrupt node permission to leave, if every shard can spare it in addition to the nodes
-/// that already have permission. Otherwise records that the node is waiting.
+/// Allows a corrupt node to leave the cluster if every shard can tolerate losing it along with the
+/// other nodes that may already leave. Otherwise, records that the node is waiting for permission.
 pub(crate) async fn allow_leave(
     meta: &MetaGroup,
     knowledge: &ClusterStateCache,

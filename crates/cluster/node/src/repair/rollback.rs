@@ -122,8 +122,8 @@ impl NodePositions {
 
     fn accept(&mut self, run: u64, synced: u64) {
         if self.accepted.run != run {
-            // Carry over the positions of the restarted processes, because the newly accepted one
-            // is either among them or newer.
+            // Keep the log positions reported since the node restarted. They still apply, because
+            // they came from the newly accepted process or from one of its predecessors.
             let restarted = std::mem::take(&mut self.restarted);
             let before = restarted.before.max(self.accepted.highest());
             self.accepted = LogPosition { before, ..restarted };

@@ -28,8 +28,8 @@ pub(super) struct EntryAges {
 }
 
 impl EntryAges {
-    /// Records the groups' applied indexes as a new mark, if at least `kept` bytes were appended
-    /// since the previous one.
+    /// Records the current applied index of each group as a reference point for entry ages, if at
+    /// least `kept` bytes were appended since the previous one.
     pub(super) fn advance(&mut self, appended: u64, kept: u64, applied: impl FnOnce() -> Applied) {
         if appended.saturating_sub(self.marked_at) >= kept {
             self.old = std::mem::replace(&mut self.marked, applied());

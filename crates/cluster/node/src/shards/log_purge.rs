@@ -47,8 +47,8 @@ const INTERVAL: Duration = Duration::from_secs(3);
 /// Purge interval when the disk is nearly full. It is short because writes may be waiting for
 /// compaction, which in turn waits for the purge.
 const SHORT_INTERVAL: Duration = Duration::from_millis(100);
-/// When the disk is full, no tail of Raft entries is retained if more than 1/n of the log's bytes
-/// are stale.
+/// When the disk is full and stale data exceeds `1 / STALE_BYTES_DIVISOR` of the log, recent Raft
+/// entries are purged instead of being kept for lagging followers.
 const STALE_BYTES_DIVISOR: u64 = 64;
 /// How long a follower may be unresponsive before the leader stops retaining an extended log tail
 /// for it.
@@ -64,11 +64,11 @@ const SLOW_FOLLOWER_FACTOR: u64 = 10;
 const MIN_PURGE_ENTRIES: u64 = 64;
 /// Number of recent entries that are retained even if all members already have them.
 const TAIL: u64 = 1_000;
-/// Cap, in bytes, on the recent part of the node's log in which tail entries are retained. Below
-/// the cap, an entry is purged once the bytes that all shards logged after it exceed the node's
-/// live data.
+/// Maximum age of a retained Raft entry, measured in bytes that all shards have logged since the
+/// entry. If the node's live data is smaller than this, its size is used as the limit instead.
 const MAX_RETAINED_BYTES: u64 = 1 << 30;
-/// Raises the `MAX_RETAINED_BYTES` cap to 1/n of the node's log, if that is larger.
+/// On a node with a large log, Raft entries may be retained for the most recent
+/// `1 / RETAINED_LOG_DIVISOR` of the log, even if that exceeds `MAX_RETAINED_BYTES`.
 const RETAINED_LOG_DIVISOR: u64 = 8;
 
 /// Members that received a snapshot and still lack entries after it.
@@ -264,8 +264,8 @@ fn limit_purge_target(
     (until > next(status.purged.map(|id| id.index.0))).then(|| until - 1)
 }
 
-/// Returns the size in bytes of the most recent part of the node's log, within which entries are
-/// not purged for their age.
+/// Returns how many bytes may be logged after a Raft entry before the entry is considered too old
+/// to retain.
 fn kept_bytes(stats: &Stats) -> u64 {
     stats.live_bytes.clamp(
         MIN_NODE_RETENTION_BYTES,

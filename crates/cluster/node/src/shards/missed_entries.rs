@@ -22,8 +22,8 @@ const MIN_SHARD_RETENTION_BYTES: u64 = 4 << 20;
 /// The compression ratio assumed when estimating snapshot sizes, because snapshots and log entries
 /// are not compressed.
 const COMPRESSION: u64 = 3;
-/// The in-memory positions of Raft entries may use 1/n of the memory budget, clamped between
-/// `LEAST_MEMORY` and `MOST_MEMORY`.
+/// The in-memory index of Raft entries may use `1 / MEMORY_PART` of the memory budget, clamped
+/// between `LEAST_MEMORY` and `MOST_MEMORY`.
 const MEMORY_PART: u64 = 4;
 const LEAST_MEMORY: u64 = 16 << 20;
 const MOST_MEMORY: u64 = 1 << 30;

@@ -219,9 +219,9 @@ impl ReplicaMaintainer {
     /// Reopens a stopped group if the cause may have been resolved, for example because a full disk
     /// has space again.
     async fn reopen(&self, shard: ShardId) -> Result<(), NodeError> {
-        // A disk may have room for deletions but not for new entries. Stops caused by that do not
-        // count towards the reopen limit, because the replica must resume as soon as there is
-        // space.
+        // The disk may have room for deletions but not for new entries. If the group stopped for
+        // that reason, do not count it against the limit on reopen attempts, because the replica
+        // must resume as soon as there is space.
         let was_disk_full = self.service.node.group(shard)?.is_stopped_by_full_disk();
         if self.service.health.shut_down_if_failed() == Liveness::Ending
             || !self.service.health.has_disk_space()

@@ -272,8 +272,8 @@ pub(crate) fn is_held_by_parent_replica(service: &ReplicaService, shard: ShardId
     replicas.any(|here| here != shard && shards_held_by(service, here).any(|it| it == shard))
 }
 
-/// Returns the shards whose keys the local replica `here` holds: the shard itself, and any that may
-/// still be split off from it.
+/// Returns the shards whose keys are stored in the local replica of shard `here`. These are `here`
+/// itself and any shard that may still be split off from it.
 pub(super) fn shards_held_by(
     service: &ReplicaService,
     here: ShardId,

@@ -73,7 +73,8 @@ enum Local {
     Install { from: Process, ticket: RequestTicket, snapshot: AppliedState },
 }
 
-/// A read that `leader` confirms and `node` answers.
+/// A linearizable read in progress. It is served by `node` once `leader` has confirmed its
+/// leadership.
 struct PendingRead {
     call: usize,
     leader: Option<(Process, ReadIndex)>,
@@ -98,8 +99,9 @@ pub struct RaftSimulation {
     loss: u8,
     slowest_disk: u64,
     entries_per_request: usize,
-    /// Percentage of calls that clients skip during the fault phase. This matters because a
-    /// partitioned node keeps a complete log only if the group is idle.
+    /// Percentage of calls that clients skip while faults are being injected. Skipping calls
+    /// creates idle periods, which are the only way for a partitioned node to keep an up-to-date
+    /// log.
     idleness: u8,
     calls: Vec<Call<usize>>,
     reads: Vec<PendingRead>,

@@ -32,7 +32,8 @@ pub(super) struct SnapshotBookmark {
 }
 
 impl SnapshotBookmark {
-    /// Reads the bookmark of `shard`. Returns `None` if it is missing or unreadable.
+    /// Reads the saved progress of an interrupted snapshot transfer for `shard`. Returns `None` if
+    /// the record is missing or unreadable.
     pub fn read(store: &KvStore, shard: ShardId) -> Option<SnapshotBookmark> {
         let bytes = store.get(bookmark_key(shard)).ok()??;
         let mut rest = &bytes[..];
@@ -45,7 +46,7 @@ impl SnapshotBookmark {
         Some(SnapshotBookmark { snapshot, replica, chunks, before, splits: rest.to_vec() })
     }
 
-    /// Returns a write batch that stores this bookmark for `shard`.
+    /// Returns a write batch that saves this snapshot transfer progress for `shard`.
     pub fn to_write_batch(&self, shard: ShardId) -> WriteBatch {
         let before = self.before.map_or(u64::MAX, |before| before.0);
         let numbers = [self.snapshot, self.replica, self.chunks, before].map(u64::to_le_bytes);

@@ -34,8 +34,8 @@ pub struct ForcedRestart {
     /// All shards ordered after this one. The replica may have missed the splits that created some
     /// of them.
     pub later: BTreeSet<ShardId>,
-    /// The shards in `later` that get a local replica, inheriting the keys that this replica held
-    /// before the missed split.
+    /// The split-off shards for which a local replica is created. Each inherits its keys from this
+    /// replica, which still holds them because it missed the split.
     pub heirs: BTreeSet<ShardId>,
     /// A node that will never respond. It is made a voter of the shards in `heirs`, so that they
     /// have no quorum until they are forcibly restarted too.

@@ -44,7 +44,8 @@ impl EngineStore {
         self.horizon(shard).is_none_or(|horizon| self.has_applied(shard, horizon))
     }
 
-    /// Returns the stored horizon of `shard`, or `None` if it is missing or unreadable.
+    /// Returns the newest log entry whose writes may have reached this replica through a snapshot,
+    /// or `None` if that record is missing or unreadable.
     fn horizon(&self, shard: ShardId) -> Option<EntryId> {
         decode(&self.store.get(horizon_key(shard)).ok()??)
     }
@@ -54,16 +55,17 @@ impl EngineStore {
         applied.is_some_and(|applied| applied.index >= entry.index)
     }
 
-    /// Adds a horizon record to a chunk, using `entry` or this replica's own horizon, whichever is
-    /// later.
+    /// Adds a record to a snapshot chunk that names the newest log entry whose writes the chunk may
+    /// contain. This is the later of `entry` and the entry recorded by this replica's own last
+    /// snapshot.
     pub(super) fn add_horizon(&self, shard: ShardId, entry: Option<EntryId>, to: &mut WriteBatch) {
         if let Some(EntryId { term, index }) = entry.max(self.horizon(shard)) {
             to.set(horizon_key(shard), [term.0, index.0].map(u64::to_le_bytes).as_flattened());
         }
     }
 
-    /// Removes the horizon record once its entry has been applied. The record has no effect by
-    /// then, so a failure is harmless.
+    /// Removes the record that says how far a snapshot was ahead of the log, once the log has been
+    /// applied up to that point. The record is obsolete by then, so a failure is harmless.
     pub(super) fn remove_passed_horizon(&self, shard: ShardId) {
         let is_passed = || self.horizon(shard).is_some_and(|it| self.has_applied(shard, it));
         // Check again under the lock, because a snapshot chunk could concurrently store a later

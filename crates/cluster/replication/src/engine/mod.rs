@@ -166,9 +166,10 @@ impl EngineStore {
         notified.and_then(|notified| notified.get(&shard).cloned()).unwrap_or_default()
     }
 
-    /// Reports any new splits of `shard` to the listener. Corrupt records are skipped, because
-    /// their splits were either reported earlier or will be after the repair, since every new
-    /// leader checks again.
+    /// Reports any new splits of `shard` to the listener.
+    ///
+    /// A corrupt split record can safely be skipped. Either it was reported earlier, or it will be
+    /// reported after its repair, because every new leader repeats this check.
     fn check_for_splits(&self, shard: ShardId) -> Result<()> {
         let Some(splits) = &self.splits else { return Ok(()) };
         let mut notified = splits.notified.lock();

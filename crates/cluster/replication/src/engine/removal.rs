@@ -139,8 +139,8 @@ impl EngineStore {
         coming_in: &BTreeMap<ShardId, usize>,
     ) -> Result<()> {
         if self.splits.is_some() {
-            // Invalidate the bookmarks of interrupted snapshots. No replica owns their keys, so
-            // this batch may delete some of them.
+            // Discard the saved progress of interrupted snapshot transfers. The keys that they have
+            // received belong to no replica yet, so this batch may delete some.
             let shards = self.store.replicated_shards().into_iter();
             SnapshotBookmark::remove(
                 &self.store,

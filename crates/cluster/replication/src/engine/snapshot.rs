@@ -57,8 +57,8 @@ impl ShardData for EngineStore {
 
     fn begin_install(&self, shard: ShardId) -> Result<Box<dyn ShardInstall>> {
         let state = self.replica(shard)?.state()?;
-        // A new replica has no old records to remove after its first snapshot, but a second attempt
-        // must clean up those of the first.
+        // A new replica is empty, so its first snapshot has no old records to remove. If that
+        // snapshot is retried, however, the records left by the failed attempt must be removed.
         let is_new = self.empty().remove(&shard) && state.applied.is_none();
         let before = if is_new { None } else { Some(self.newest()?) };
         *self.incoming().entry(shard).or_default() += 1;
@@ -119,8 +119,9 @@ impl Iterator for Export {
 struct Install {
     into: EngineStore,
     shard: ShardId,
-    /// Identifies the target replica, because a replica that is removed and recreated has a
-    /// different pledge.
+    /// The vote and last log entry inherited from this node's previous replica of the shard. They
+    /// change if the replica is removed and recreated, so they identify the replica that this
+    /// snapshot is meant for.
     pledge: Option<PriorReplicaState>,
     progress: SnapshotBookmark,
     /// Whether the progress is stored after each chunk.

@@ -192,7 +192,8 @@ fn copying_and_removing_read_about_one_shard() {
         let voters = [(crate::NodeId(1), String::new())];
         commit(index, &split::split_write_batch(&store, SHARD, ShardId(into), &voters).unwrap());
     }
-    // Subtract the horizon record that every chunk contains.
+    // Subtract one from each chunk's length, because every chunk contains an extra record with the
+    // sender's log position.
     let export = |shard| data.export(shard).unwrap().map(|it| it.unwrap().len() - 1).sum::<usize>();
     // A first export indexes the log, which the maintenance thread would normally have done.
     export(SHARD);

@@ -19,8 +19,8 @@ const MAX_BYTES: u64 = 2 << 20;
 const MAX_TOTAL_BYTES: u64 = 64 << 20;
 const MAX_ENTRIES: usize = 4096;
 
-/// Divides a node's memory budget among its entry caches, which it counts with the reference count
-/// of the `Arc`.
+/// Shares a node's memory budget among its entry caches. The reference count of the `Arc` gives the
+/// number of caches.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct EntryCacheBudget(Arc<()>);
 

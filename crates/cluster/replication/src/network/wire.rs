@@ -238,7 +238,8 @@ pub(crate) fn decode_backlog(backlog: proto::Backlog) -> Backlog {
     }
 }
 
-/// Returns what a follower reports about its disk. Unknown room does not limit the leader.
+/// Decodes the disk status from a follower's response. If the follower does not report its free
+/// space, the space is treated as unlimited.
 pub(crate) fn to_disk_report(answer: &proto::Answer) -> DiskReport {
     DiskReport {
         fullness: decode_fullness(answer),

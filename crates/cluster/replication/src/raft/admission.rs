@@ -27,12 +27,12 @@ use crate::store::NodeStore;
 
 /// Maximum time for which a follower refuses entries while it waits for compaction.
 const MAX_DEFERRAL: Duration = Duration::from_secs(10);
-/// A leader that has waited this long for room without success does not wait again for the same
-/// time.
+/// If a leader waits this long for disk space without getting any, it rejects batches that do not
+/// fit without waiting, for the same length of time.
 const FUTILE_WAIT: Duration = Duration::from_millis(500);
-/// Total size of pending entries, in bytes, that even the smallest reserve can hold. Up to this
-/// size, the [`DiskFullness`](aryavarth::DiskFullness) of the disks decides which claims are
-/// accepted.
+/// The number of bytes of pending entries that fit into even the smallest disk space reserve. Up to
+/// this total, writes are accepted or rejected based only on
+/// [`DiskFullness`](aryavarth::DiskFullness).
 pub(crate) const SMALL_ENTRIES: u64 = 32 << 10;
 /// Approximate size of a record's header, deadline and padding, in bytes.
 const RECORD_OVERHEAD: u64 = 40;
@@ -46,21 +46,22 @@ pub(crate) fn stored_size(batch: &WriteBatch) -> u64 {
     ENTRY_OVERHEAD + batch.bytes() + batch.len() as u64 * RECORD_OVERHEAD
 }
 
-/// Returns the room that a leader requires in addition to `bytes` of entries. It allows for errors
-/// in the estimated room of the followers, and for small entries that are proposed next.
+/// Returns the extra disk space that a leader requires before it accepts `bytes` of entries. This
+/// margin covers errors in the followers' estimated free space and any small entries that are
+/// proposed next.
 pub(crate) fn margin(bytes: u64) -> u64 {
     bytes / 4
 }
 
-/// Total size of the entries that the replicas of a node have admitted, and that measurements of
-/// their shared disk may not include yet.
+/// The total size of log entries that this node's replicas have accepted but may not have written
+/// yet. Measurements of free disk space do not account for these bytes.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct PendingBytes(Arc<Mutex<Totals>>);
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Totals {
     all: u64,
-    /// The part of `all` that belongs to proposals above [`SMALL_ENTRIES`].
+    /// The number of pending bytes that belong to proposals larger than [`SMALL_ENTRIES`].
     large: u64,
 }
 
@@ -80,13 +81,14 @@ impl Drop for SpaceReservation {
     }
 }
 
-/// The state with which one replica admits entries.
+/// Decides whether a replica has enough disk space to accept new log entries.
 pub(crate) struct Admission {
     pending: PendingBytes,
-    /// The first and the latest time at which this follower deferred entries in the current
-    /// shortage.
+    /// When this follower first and most recently deferred entries since it ran short of disk
+    /// space.
     deferrals: Mutex<Option<(BootInstant, BootInstant)>>,
-    /// Until when this leader refuses batches that do not fit, instead of waiting for room.
+    /// The time until which this leader immediately rejects batches that do not fit on disk,
+    /// instead of waiting for compaction.
     no_wait_until: Mutex<Option<BootInstant>>,
 }
 
@@ -106,12 +108,12 @@ impl Admission {
         (SpaceReservation { pending: self.pending.clone(), bytes, large }, *totals)
     }
 
-    /// Reserves `bytes` for a proposal, and also returns how many pending bytes the disks must have
-    /// room for.
+    /// Reserves `bytes` of disk space for a proposal. Returns the reservation and the total number
+    /// of pending bytes that must fit on the disks.
     ///
-    /// A pending entry may already be on some disks, where it then counts twice. So that this does
-    /// not refuse small writes, they ignore large proposals while they fit into the [`margin`] of
-    /// those.
+    /// A pending entry that has already reached a disk is counted twice there. To keep this from
+    /// rejecting small writes, large pending proposals are left out of the total as long as the
+    /// small writes fit within the large ones' [`margin`].
     pub fn reserve_proposal(&self, bytes: u64) -> (SpaceReservation, u64) {
         let is_large = bytes > SMALL_ENTRIES;
         let (reservation, totals) = self.reserve(bytes, if is_large { bytes } else { 0 });
@@ -120,9 +122,11 @@ impl Admission {
         (reservation, if fits_margin { others } else { totals.all })
     }
 
-    /// Blocks while compaction makes room for a proposal, and returns whether it fits. The caller
-    /// may retry a refused batch in a smaller form, and two long waits in a row would count as a
-    /// stall.
+    /// Blocks while compaction frees disk space for a proposal, and returns whether the proposal
+    /// now fits.
+    ///
+    /// After a long unsuccessful wait, the next call does not wait. The caller may retry with a
+    /// smaller batch, and two long waits in a row would be reported as a stall.
     pub fn await_room(&self, store: &dyn NodeStore, claim: SpaceClaim, bytes: u64) -> bool {
         let began = BootInstant::now();
         if self.no_wait_until.lock().is_some_and(|until| began < until) {
@@ -160,9 +164,9 @@ impl Admission {
         (!self.defers_at(BootInstant::now())).then_some(reservation)
     }
 
-    /// Records that entries do not fit, and returns whether they may still be deferred. A leader
-    /// resends deferred entries promptly, so a long pause means that the earlier shortage has
-    /// ended.
+    /// Records that the leader's entries do not fit on disk, and returns whether this follower may
+    /// keep deferring them. The leader resends deferred entries promptly, so a long gap between
+    /// calls means that the previous shortage is over.
     fn defers_at(&self, now: BootInstant) -> bool {
         let mut deferrals = self.deferrals.lock();
         let ongoing = deferrals.filter(|(_, latest)| now < *latest + MAX_DEFERRAL / 2);

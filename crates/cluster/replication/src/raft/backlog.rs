@@ -131,8 +131,8 @@ impl BacklogMeter {
             self.sample = step;
         }
         let Sample { effects, time } = self.sample;
-        // A low measured speed throttles writes, so a few fast operations must be enough to correct
-        // it.
+        // Use smaller samples when applying is slow. A low measured speed throttles writes, so only
+        // a few operations may arrive to show that the speed has recovered.
         let enough = self.effects_in_sample_time().clamp(1, SAMPLE_EFFECTS);
         if effects >= enough || time >= SAMPLE_TIME {
             self.effect_times = [time.div_f64(effects.max(1) as f64), self.effect_times[0]];

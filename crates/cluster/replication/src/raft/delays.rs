@@ -67,7 +67,8 @@ pub(crate) struct FollowerFeedback {
 /// Measures the throughput at which a follower receives and stores entries.
 #[derive(Default)]
 struct ThroughputMeter {
-    /// The start time of the current measurement period and the bytes acknowledged since then.
+    /// The time at which the current throughput measurement started, and the bytes that the
+    /// follower has acknowledged since.
     period: Option<(BootInstant, u64)>,
     /// The last measured throughput, in bytes per second.
     rate: Option<NonZeroU64>,

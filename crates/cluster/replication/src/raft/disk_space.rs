@@ -8,13 +8,15 @@ use crate::runtime::BootInstant;
 use crate::security::identity::NodeId;
 use crate::store::NodeStore;
 
-/// What a node reports about its disk in each answer to a leader.
+/// The disk status that a node includes in every response to a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct DiskReport {
     pub fullness: DiskFullness,
-    /// Bytes that fit after compaction without using the reserve.
+    /// The number of bytes available after compaction for writes that grow the store. This excludes
+    /// the disk space reserve.
     pub room_for_growth: u64,
-    /// Bytes that fit after compaction, including the part of the reserve that removes may use.
+    /// The number of bytes available after compaction for deletions, which may also use part of the
+    /// disk space reserve.
     pub room_for_removes: u64,
 }
 
@@ -52,9 +54,11 @@ impl DiskSpace {
         self.0.get(&follower).map(|(_, report)| report.room_for_removes)
     }
 
-    /// Returns how many bytes with this claim a majority of each set of voters can store after
-    /// compaction. The majority is formed from the nodes that have answered since `since`. If there
-    /// are too few of those, the smallest room among them applies.
+    /// Returns how many bytes of the given kind of write a majority of every voter set can store
+    /// after compaction.
+    ///
+    /// Only nodes that have responded after `since` are considered. If they do not form a majority,
+    /// the smallest amount that any of them reported is used.
     pub fn room(
         &self,
         voters: &[BTreeSet<NodeId>],

@@ -85,8 +85,9 @@ impl IdleGroups {
         shards
     }
 
-    /// Returns the lease renewals to send to each follower. Starts a new idle period if a follower
-    /// has been silent for a duration within `notable`.
+    /// Returns the lease renewals to send to each follower. If the time since a follower last
+    /// responded falls within `notable`, this also changes the `IdlePeriod` token, so that
+    /// observers notice the change.
     pub fn due_renewals(&self, now: Time, notable: Range<Duration>) -> DueRenewals {
         let Table { groups, period, disks } = &mut *self.0.lock();
         let mut due = DueRenewals::new();
@@ -128,7 +129,8 @@ impl IdleGroups {
         self.0.lock().disks.insert(node, report);
     }
 
-    /// Returns the current idle period, or `None` unless exactly `groups` groups are idle.
+    /// Returns a token that stays the same for as long as all Raft groups remain idle. `groups` is
+    /// the total number of groups, and the result is `None` unless all of them are idle.
     pub fn idle_period(&self, groups: usize) -> Option<IdlePeriod> {
         let table = self.0.lock();
         (table.groups.len() == groups).then_some(table.period)

@@ -86,9 +86,11 @@ impl ExpectedMarks {
 }
 
 impl Group {
-    /// Registers interest in a mark that has not been proposed yet. The receiver yields the mark's
-    /// index and a lock that keeps it the last applied entry. There is no guarantee that a value
-    /// ever arrives.
+    /// Asks this replica to pause when it applies the marker entry `mark`, which must not have been
+    /// proposed yet.
+    ///
+    /// The returned channel yields the entry's index and a lock that keeps later entries from being
+    /// applied. It may never yield a value.
     pub fn expect_mark(&self, mark: LogMark) -> oneshot::Receiver<(EntryIndex, RecordsLock)> {
         let (reached, receiver) = oneshot::channel();
         self.replica().marks.0.lock().push(Expected { key: mark.key(), entry: None, reached });

@@ -32,8 +32,8 @@ pub(crate) fn rejection_for_request(
     (last < pledge.last).then_some(Response::Refused)
 }
 
-/// Returns a rejection for a leader of `term` if the previous replica had seen a later term.
-/// Otherwise, that leader could gain a majority of an outdated configuration.
+/// Rejects a leader of `term` if this node's previous replica of the shard had seen a later term.
+/// Without this check, a stale leader could form a quorum under an outdated configuration.
 pub(crate) fn rejection_for_term(pledge: &PriorReplicaState, term: Term) -> Option<Response> {
     let given = vote::decode(&pledge.vote)?;
     (term < given.term).then_some(Response::Outdated(given.term))

@@ -20,8 +20,8 @@ use crate::security::identity::NodeId;
 
 /// Maximum number of renewals per request, which is the width of the bitmask in the response.
 const MAX_RENEWALS_PER_REQUEST: usize = u64::BITS as usize;
-/// Number of lease periods after which a follower's silence has passed every threshold that affects
-/// the reported status.
+/// After a follower has been unresponsive for this many lease periods, further waiting no longer
+/// changes its reported status.
 const NOTABLE_LEASES: u32 = 8;
 
 /// Sends the lease renewals for all idle groups that this node leads.

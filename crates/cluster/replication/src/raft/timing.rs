@@ -32,8 +32,8 @@ impl Timeout {
 /// The timing parameters of a node, all in milliseconds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Timing {
-    /// The `cluster-timeout` setting in milliseconds, which is the actual duration of one nominal
-    /// second of a [`Timeout`].
+    /// The `cluster-timeout` setting in milliseconds. Every [`Timeout`] is scaled by this value
+    /// divided by 1,000.
     pub unit: u32,
     /// Interval between a leader's heartbeats, in milliseconds.
     pub heartbeat: u64,

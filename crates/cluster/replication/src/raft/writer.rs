@@ -92,8 +92,9 @@ impl Writer {
         let mut reads = FuturesUnordered::new();
         loop {
             {
-                // Take the writes and the deliveries under the same lock, so that every entry to
-                // deliver exists once these writes are done.
+                // Take the pending log writes and replication tasks under the same lock. This
+                // guarantees that every entry to be sent is in the log once these writes have
+                // completed.
                 let mut state = self.replica.state();
                 if state.stopped.is_some() {
                     return Ok(());
@@ -216,8 +217,9 @@ impl Writer {
             ReplicationTask::Entries { to, indexes, .. } => (*to, indexes.clone()),
         };
         let indexes = start..end.min(EntryIndex(start.0 + REQUEST_ENTRIES));
-        // A follower refuses a request that does not fit on its disk as a whole, and small records
-        // take several times as much space there as in the request.
+        // Limit the request to the follower's free disk space, because a follower rejects any
+        // request that does not fit entirely. Small records take several times as much space on
+        // disk as in the request.
         let room = self.replica.state().disk_space.room_of(to);
         let max_bytes = room.map_or(REQUEST_BYTES, |room| (room / 8).clamp(1, REQUEST_BYTES));
         let cached = self.replica.cache.read(indexes.clone(), max_bytes);

@@ -119,9 +119,10 @@ impl PeerRejection {
     }
 }
 
-/// The nodes that this node exchanges messages with: their incarnations and their addresses.
+/// The addresses and incarnations (data directory ids) of the nodes that this node communicates
+/// with.
 ///
-/// For a node that has not been [expected](PeerRegistry::register_member), the first incarnation
+/// For a node that has not been [registered](PeerRegistry::register_member), the first incarnation
 /// seen is accepted.
 #[derive(Clone, Debug, Default)]
 pub struct PeerRegistry {
@@ -133,7 +134,7 @@ pub struct PeerRegistry {
     voters: Arc<RwLock<BTreeSet<NodeId>>>,
     mistaken_for: Arc<OnceLock<(ClusterId, NodeId)>>,
     excluded: Arc<RwLock<BTreeSet<NodeId>>>,
-    /// Nodes at whose address a process of another cluster has answered.
+    /// The nodes whose addresses turned out to be in use by a different cluster.
     foreign: Arc<RwLock<BTreeSet<NodeId>>>,
 }
 
@@ -204,8 +205,9 @@ impl PeerRegistry {
         self.mistaken_for.get().copied()
     }
 
-    /// Returns the nodes at whose address a process of another cluster has answered since the last
-    /// call. Such a process may exit right after its answer, before anything else can observe it.
+    /// Returns the nodes whose addresses were found to be in use by a different cluster since the
+    /// last call. They are recorded because the other process may exit right after responding,
+    /// before a probe can detect it.
     pub fn take_foreign_nodes(&self) -> BTreeSet<NodeId> {
         std::mem::take(&mut *self.foreign.write())
     }
@@ -270,7 +272,8 @@ impl IdentityHeaders {
     pub fn sign(&self, headers: &mut MetadataMap, to: NodeId) {
         let claim = self.claim_for(to);
         let mut put = |name: &'static str, value: String| {
-            // Only an address that a faulty peer has reported can contain a control character.
+            // This conversion fails only on a control character, which can only come from an
+            // address reported by a faulty peer.
             if let Ok(value) = MetadataValue::try_from(value) {
                 headers.insert(name, value);
             }
@@ -292,7 +295,7 @@ impl IdentityHeaders {
         self.accept(&self.claim(headers)?)
     }
 
-    /// Returns the identity of the peer that makes this claim, if it is accepted.
+    /// Validates the identity that a peer presents, and returns it if the peer is accepted.
     pub fn accept(&self, claim: &IdentityClaim) -> Result<Identity, PeerRejection> {
         if claim.identity.cluster != self.identity.cluster {
             if claim.to != NO_NODE {

@@ -97,8 +97,9 @@ impl Secret {
         self.keys().iter().map(|key| key.0.len()).min().unwrap_or(0)
     }
 
-    /// Returns a short hash of each secret, in the order of the file, by which nodes compare their
-    /// secrets. A weak secret can be guessed from its hash, so only other nodes may see it.
+    /// Returns a short hash of each secret, in file order, so that nodes can check whether their
+    /// secrets match. Reveal the hashes only to other nodes, because a weak secret could be guessed
+    /// from its hash.
     pub fn fingerprints(&self) -> Vec<u32> {
         let fingerprint = |key: &Key| {
             let hash = key.mac().chain_update(b"fingerprint").finalize().into_bytes();

@@ -33,7 +33,7 @@ use rustls::{
 /// The ALPN name of HTTP/2.
 const HTTP2: &[u8] = b"h2";
 
-/// A node's certificates. Both sides of a connection must present a certificate of an authority
+/// A node's TLS certificates. Each side of a connection must present a certificate issued by a CA
 /// that the other side trusts.
 #[derive(Debug)]
 pub struct Certificates {

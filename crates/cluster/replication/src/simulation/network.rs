@@ -104,8 +104,8 @@ pub struct DeliveryOutcome {
 pub trait NetworkModel: Send + Sync + 'static {
     fn delivery(&self, message: &SimMessage) -> DeliveryOutcome;
 
-    /// Returns whether messages are still being queued on the link that carries this message. Once
-    /// they are not, its timeout starts.
+    /// Returns whether the link that carries this message is still congested. The message's timeout
+    /// starts only once the congestion has cleared.
     fn is_narrow(&self, _message: &SimMessage) -> bool {
         false
     }

@@ -110,8 +110,8 @@ impl IncomingSnapshotHandle {
     }
 }
 
-/// Returns the status for a receiving task that has exited. It is retryable, because the next round
-/// will show whether the snapshot can resume, as it does after a restart.
+/// Returns the gRPC status to send when the task receiving a snapshot has exited. The status is
+/// retryable, because the transfer may be resumable, as it is after a restart.
 fn ended<E>(_: E) -> Status {
     Status::unavailable("the replica no longer receives this snapshot")
 }

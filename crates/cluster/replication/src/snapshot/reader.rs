@@ -45,8 +45,8 @@ pub(super) fn start(
     });
     let reads =
         chunks.chain([Ok(SnapshotItem::End)]).map_while(move |read: Result<SnapshotItem>| {
-            // Abort if the shard has been split since, because keys that it owned at the base may
-            // now be missing.
+            // Abort if the shard has been split since the snapshot started, because keys that
+            // belong in the snapshot may now be missing.
             let whole =
                 read.and_then(|read| Ok((store.split_off(shard)? == split_off).then_some(read)));
             whole.inspect_err(|error| log_unreadable(shard, error)).ok()?

@@ -83,7 +83,8 @@ impl PeerService {
                 Ok(Some(snapshot_part::Part::Head(_))) => {
                     return Err(invalid_snapshot_status("a snapshot has two headers"));
                 }
-                // Treat an interrupted round like a short one, and report the position reached.
+                // If the stream is interrupted, keep the data received so far and tell the leader
+                // where to resume.
                 Ok(None) | Err(_) => {
                     let body = Some(proto::answer::Body::Received(inlet.position().await?));
                     return Ok(proto::Answer { body, ..reply(Response::Refused) });

@@ -38,8 +38,8 @@ const MAX_PIECE_BYTES: usize = 32 << 10;
 /// Number of bytes to send in the first round. Later rounds adapt to the speed of the link.
 const FIRST_ROUND: usize = 512 << 10;
 const LONGEST_ROUND: usize = 16 << 20;
-/// An interrupted snapshot is retained for one second per this many bytes that would otherwise have
-/// to be resent.
+/// Determines how long an interrupted snapshot transfer can be resumed: it is kept for one second
+/// for each multiple of this many bytes already sent.
 const BYTES_WORTH_A_SECOND: u64 = 1 << 20;
 /// Upper limit for how long an interrupted snapshot is retained, as a multiple of `snapshot_idle`.
 /// The lower limit is `snapshot_idle` itself.
@@ -174,9 +174,9 @@ impl OutgoingSnapshot {
         })
     }
 
-    /// Returns whether the transfer can be resumed. This requires that only log entries have
-    /// changed the records since the base, that the log still contains them, and that none of them
-    /// changed the membership.
+    /// Returns whether the interrupted transfer can be resumed. That is the case if all changes
+    /// since the snapshot started came from entries that are still in the log, and none of those
+    /// entries changed the membership.
     fn can_resume(&self, replica: &Replica) -> bool {
         let state = replica.log.state();
         replica.gate.snapshot_count() == self.snapshots

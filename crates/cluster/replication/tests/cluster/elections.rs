@@ -123,8 +123,8 @@ async fn a_prompt_election_follows_the_lease_without_an_election_timeout() {
     let killed = Instant::now();
     cluster.kill(leader);
     cluster.put("after", "1").await;
-    // The lease started with the last write, and the first follower campaigns one turn after it
-    // expires.
+    // The lease started with the last write. The first follower starts an election one `turn`
+    // interval after the lease expires.
     let lease = slow.election_max;
     let turn = slow.heartbeat / 2;
     assert_took(killed, lease + turn..=lease + turn + TAKEOVER);

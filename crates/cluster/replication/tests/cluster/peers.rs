@@ -57,7 +57,8 @@ async fn a_probe_finds_what_is_wrong_with_the_process_at_an_address() {
         assert_eq!(diagnose(member, 2, &other).await, expected);
         let in_return = match expected {
             Some(UnreachableCause::AnotherNode) => continue,
-            // The member must not be blamed for the directory of the other process.
+            // When the caller has the wrong data directory, the diagnosis must not blame the member
+            // that it called.
             Some(UnreachableCause::AnotherDirectory) => Some(UnreachableCause::Unknown),
             same => same,
         };

@@ -394,9 +394,9 @@ impl World {
 
     fn drop_replica(&mut self, shard: ShardId, killed: bool) {
         let node = &mut self.nodes[1];
-        // Skip replicas with a partial snapshot. A key written by that snapshot and then deleted by
-        // an older entry reappears after a kill, because it was written later. Such keys are
-        // removed before the replica is recreated.
+        // Skip replicas that hold a partial snapshot, because they may contain extra keys. If the
+        // snapshot wrote a key that an older log entry then deleted, the key reappears after a
+        // crash. Such keys are removed before the replica is recreated.
         if !node.has(shard) || node.incoming.contains_key(&shard) || node.mixed.contains_key(&shard)
         {
             return;

@@ -40,11 +40,12 @@ pub fn balance_leaders(choices: &[LeaderChoice]) -> Vec<Option<NodeId>> {
     spread.leaders
 }
 
-/// Returns the next transfer toward balanced leadership, as the index of a group and its new
-/// leader.
+/// Returns the next leadership transfer that improves the balance, as the index of a group and its
+/// new leader.
 ///
-/// Executing one transfer at a time and recomputing always terminates, because each transfer
-/// shortens the chain of the busiest node that has one, without making any other node equally busy.
+/// An overloaded node is relieved by a chain of transfers that ends at a node with spare capacity.
+/// Each transfer shortens the chain for the busiest such node without making any other node equally
+/// busy, so repeatedly calling this function and executing the transfer always terminates.
 pub fn next_transfer(choices: &[LeaderChoice]) -> Option<(usize, NodeId)> {
     let spread = Spread::new(choices);
     let mut chosen = spread.leaders.iter().zip(choices).enumerate();
@@ -52,7 +53,8 @@ pub fn next_transfer(choices: &[LeaderChoice]) -> Option<(usize, NodeId)> {
         let to = leader.filter(|_| choice.current.is_some() && choice.current != *leader)?;
         Some((index, to))
     });
-    // Execute a chain from its far end, because only the last node has spare capacity.
+    // Start a chain of leadership transfers with its last transfer, because only the final
+    // recipient has spare capacity.
     misplaced.or_else(|| spread.next_chain()?.first().copied()).or_else(|| spread.idle_node())
 }
 

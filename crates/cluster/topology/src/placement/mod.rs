@@ -69,8 +69,8 @@ pub fn desired_placement(topology: &Topology) -> BTreeMap<ShardId, NodeSet> {
     shards.zip(plan.groups.iter().map(|planned| plan.voters(planned))).collect()
 }
 
-/// Returns whether any group keeps the gone `node` as a voter because no other node can replace it.
-/// If the node returns, its existing replica is more valuable than a new one.
+/// Returns whether the lost `node` is still a voter in some group because no other node can replace
+/// it. If the node comes back, reusing its replica is better than creating a new one.
 pub fn is_retained_as_voter(topology: &Topology, node: NodeId) -> bool {
     let wanted = desired_placement(topology);
     let mut groups = topology.groups();
@@ -282,8 +282,8 @@ impl Plan {
             });
             let partners = LazyCell::new(|| self.partners(to));
             let best = movable.min_by_key(|(_, PlannedGroup { before, voters, weight, .. })| {
-                // Prefer moves that need no extra copying: those of a replica that is only planned
-                // so far, or that return it to its original node.
+                // Prefer moves that copy no extra data, either because the replica has not been
+                // created yet or because it returns to the node that already has it.
                 let copies = i8::from(before.contains(&from)) - i8::from(before.contains(&to));
                 let gain = (room(to) - weight).min(*weight);
                 // Prefer groups whose voters rarely share groups with the destination, so that a

@@ -87,8 +87,8 @@ impl Weights {
     }
 }
 
-/// Returns the weight that a receiving node must stay below when it relieves a node of the given
-/// `weight`. The margin avoids moves with a negligible gain.
+/// Returns the weight that a node must stay below after taking load from a node of the given
+/// `weight`. The threshold includes a margin, to avoid moves with negligible benefit.
 pub(super) fn rebalance_threshold(weight: u64) -> u64 {
     weight - weight / 64
 }

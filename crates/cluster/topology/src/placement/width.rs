@@ -57,8 +57,8 @@ pub fn desired_shard_width(topology: &Topology) -> u16 {
         width = all.div_ceil(3);
     }
     loop {
-        // Allow one extra range for rounding: a sibling of the widest shard may have been one range
-        // wider, and so may its halves.
+        // Allow one extra slot range for rounding. An uneven split may have left another shard one
+        // range wider than this one, and the same can be true of that shard's halves.
         if widest < all && width + 1 < widest && suits(usize::from(width) + 1, all.into()) {
             return width + 1;
         }

@@ -255,9 +255,11 @@ impl<'v> View<'v> {
             || desired_placement(self.topology).values().any(|voters| voters.contains(&id))
     }
 
-    /// Returns whether every group of `node` has a reachable quorum without it. Otherwise the node
-    /// must not be marked as gone: it might be unable to rejoin although it holds the only copy of
-    /// some entries, and a group without a quorum cannot create new replicas.
+    /// Returns whether every group that includes `node` has a reachable quorum without it.
+    ///
+    /// If not, the node must not be marked as gone. It may hold the only copy of some entries and
+    /// could be unable to rejoin, and a group without a quorum cannot create replacement replicas
+    /// anyway.
     fn can_spare(&self, node: NodeId) -> bool {
         let stays = |voter: &&NodeId| {
             **voter != node

@@ -237,8 +237,8 @@ impl Topology {
         }
         let mut forced = self.nodes_in(to);
         forced.insert(node);
-        // The forced list contains only draining nodes, so a state change always changes the list
-        // too, and `applied` covers both.
+        // Only draining nodes are listed as forced drains. If the node's state has changed, the
+        // list changes too, so `applied` reflects both changes.
         let applied = self.set_forced_drains(&forced)?;
         self.known(node)?.state = to;
         Ok(applied)

@@ -23,8 +23,8 @@ use crate::shard_map::ShardMap;
 use crate::shards::ShardId;
 use crate::topology::{Topology, TopologyChange};
 
-/// A shard whose load is below the mean node load divided by this number is small enough for leader
-/// balancing, and is not split for load.
+/// A shard is not split for load while it carries less than `1 / PARTS_OF_A_NODE` of the mean load
+/// per node. Such a shard is small enough to be balanced by moving its leader.
 const PARTS_OF_A_NODE: u64 = 4;
 
 /// A measurement of a shard, in bytes or in commands per second.

@@ -28,8 +28,8 @@ const SPAN: u64 = 512 << 10;
 /// Number of bytes read speculatively for the last record of a request, whose length is not yet
 /// known.
 const LAST_RECORD: u64 = 4 << 10;
-/// Two records are read together if their distance is at most the request cost divided by this
-/// value.
+/// Two records are fetched with a single read if the gap between them is at most
+/// `1 / PART_OF_REQUEST` of the fixed cost of a disk request, expressed in bytes.
 const PART_OF_REQUEST: u64 = 4;
 
 /// A batch of records in their on-disk encoding, with verified checksums.

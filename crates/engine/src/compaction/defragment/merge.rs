@@ -162,8 +162,8 @@ fn copy(
     let mut copied = 0;
     for (number, from) in locations.iter().enumerate() {
         let Some(record) = batch.record(number) else { continue };
-        // A tombstone floor of 0 ensures that expired records are kept too. The origin only matters
-        // for stale records.
+        // Pass sequence number 0 so that no tombstone or expired record is dropped. The
+        // `RecordOrigin` is irrelevant here, because it only affects stale records.
         match CopyDecision::for_record(compactor, &record, RecordOrigin::Write, *from, Sequence(0))
         {
             Ok(decision) if decision.fate == Disposition::Keep => {

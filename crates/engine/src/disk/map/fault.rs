@@ -234,7 +234,8 @@ extern "C" fn on_bus_error(signal: c_int, info: *mut libc::siginfo_t, context: *
     // SAFETY: with `SA_SIGINFO` the system passes a valid pointer that is not shared.
     let details = unsafe { &*info };
     if is_fault(details.si_code) {
-        // SAFETY: a fault, unlike a signal sent by a process, has an address.
+        // SAFETY: the signal was caused by a memory fault rather than sent by a process, so its
+        // `si_addr` field is valid.
         let address = unsafe { details.si_addr() } as usize;
         if let Some(slot) = find(address)
             && put_zeros(slot, address)

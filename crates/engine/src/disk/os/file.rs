@@ -76,8 +76,9 @@ enum Handle {
     },
 }
 
-/// Tracks the zero-filling ahead of appended data. Only the appender updates the offsets, and a
-/// concurrent sync that is counted late merely affects the next decision.
+/// State for writing zeros ahead of the appended data, which makes small syncs cheaper. Only the
+/// appending thread updates the offsets. A race with a concurrent sync is harmless, because it only
+/// affects when zeros are written next.
 #[derive(Debug, Default)]
 struct ZeroFill {
     /// The offset up to which it has already been decided whether to zero-fill.

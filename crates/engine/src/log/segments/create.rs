@@ -127,8 +127,8 @@ impl Segments {
         self.reserve.replenish(self.shares(0), self.shares(growth))
     }
 
-    /// Computes the shares of the disk reserve for a log that is `growth` bytes larger than it is
-    /// now.
+    /// Computes how much disk space to reserve for each purpose once the log has grown by `growth`
+    /// bytes.
     pub fn shares(&self, growth: u64) -> ReserveShares {
         let registry = self.registry();
         let mut log = 0;

@@ -39,8 +39,8 @@ fn elements_are_counted_through_all_changes_and_a_checkpoint() {
         let mut model = BTreeMap::new();
         let keys: Vec<_> = (0..if kind == "zeros" { 300 } else { 4000 }).map(key).collect();
         let mut random = Rng::with_seed(seed);
-        // Each phase gives the proportion of changes that are inserts and the proportion of inserts
-        // that need a head, both in tenths.
+        // Each pair describes one phase of the test: how many of every ten changes are inserts, and
+        // how many of every ten inserts are collection elements.
         for (inserts, heads) in [(9, 0), (9, 1), (9, 10), (1, 10), (0, 0), (7, 5)] {
             for _ in 0..keys.len() / 10 {
                 let mut batch = tree.batch();

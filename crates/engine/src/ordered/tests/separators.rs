@@ -27,8 +27,9 @@ fn searches(key: KeyGenerator) -> impl Fn() -> Duration {
     }
 }
 
-/// When the root spans several collections, the separator heads hold only the collection ID, so
-/// lookups must compare tails. That must not be much slower.
+/// When the root spans several collections, the inline bytes of its separator keys hold only the
+/// collection ID, so lookups must also compare the remaining bytes. This must not make them much
+/// slower.
 #[test]
 fn searches_in_several_collections_take_no_longer_than_in_one() {
     let one = searches(|n| element(0, n));

@@ -137,8 +137,8 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Updates the replay counters for a batch without applying it. Returns holds on the older
-    /// values that its deadline records point to.
+    /// Updates the replay counters for a batch without applying it. Returns guards that keep
+    /// compaction from moving the older values that the batch's `Deadline` records point to.
     fn count_records(
         &mut self,
         segment: &Arc<Segment>,

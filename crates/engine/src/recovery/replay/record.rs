@@ -126,8 +126,8 @@ impl Recovery<'_> {
         let Some(keyspace) = self.keyspaces.get(record.keyspace, &guard) else { return Ok(false) };
         let found =
             blind::find_displaceable_record(&self.segments, keyspace, (hash, record.key), &guard);
-        // Only displace a record from before the replay start, because a replayed record may be
-        // newer or may be a tombstone.
+        // Skip reading the old record only if it precedes the replayed part of the log. A record
+        // within that part may be newer than this one, or may be a tombstone.
         let found = found.filter(|(segment, old)| {
             self.checkpoint.get(&segment.id).is_some_and(|it| old.offset() < it.replay_start())
         });

@@ -452,8 +452,8 @@ fn a_value_stays_while_a_restart_can_uncover_the_record_that_refers_to_it() {
     run(&steps);
 }
 
-/// A deadline record points to a value that has already been compacted away, so the record that
-/// shadows it from another segment must be kept.
+/// A `Deadline` record points to a value that compaction has already removed. The newer record that
+/// shadows it must be kept, or a restart would expose the dangling pointer.
 #[test]
 fn a_record_stays_while_a_restart_can_uncover_an_older_one_without_a_value() {
     let entry = |effect| [Step::Append(0, vec![(0, effect)]), Step::Apply(0, 0)];

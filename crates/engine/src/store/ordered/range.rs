@@ -32,8 +32,8 @@ use crate::store::{Entry, Keyspace};
 /// Number of records in the first batch that a range iterator reads.
 const FIRST_BATCH_SIZE: usize = 16;
 const MAX_BATCH_SIZE: usize = 1024;
-/// Later batches are sized by dividing the number of records requested so far by this value. That
-/// limits the wasted reads when the caller stops early.
+/// After the first batch, a range iterator reads `1 / BATCH_SIZE_DIVISOR` as many records as it has
+/// requested so far. This limits wasted reads when the caller stops early.
 const BATCH_SIZE_DIVISOR: usize = 3;
 
 /// An iterator over the entries in a key range, in order. Created by [`Keyspace::range`] and

@@ -43,7 +43,8 @@ pub struct HashedSnapshotIter {
     changed: HashSet<KeyHash>,
     /// The keys whose hashes are in `changed`, which must be looked up individually.
     changed_keys: BTreeSet<Vec<u8>>,
-    /// Whether the index's displaced entries have been verified yet.
+    /// Whether the index entries that writes replaced without reading their records have been
+    /// checked for hash collisions yet.
     is_verified: bool,
 }
 

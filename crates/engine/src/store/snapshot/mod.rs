@@ -98,8 +98,9 @@ struct KeyspaceSnapshot {
     /// The number of keys in the snapshot, excluding those whose index entries were displaced by
     /// colliding writes.
     len: u64,
-    /// The index's count of restored entries when the snapshot was taken, or `None` if no displaced
-    /// entries awaited verification.
+    /// How many entries the index had restored after hash collisions when the snapshot was taken.
+    /// It is `None` if no entries were waiting to be checked for collisions, in which case `len` is
+    /// exact.
     restored: Option<u64>,
     version: IndexSnapshot,
 }
@@ -197,8 +198,9 @@ impl Snapshot {
         let Some(former) = self.find(keyspace)? else { return Ok(0) };
         let Some(before) = former.restored else { return Ok(former.len) };
         self.verify_displaced(former)?;
-        // No entries are displaced while a snapshot exists, so every key restored since it was
-        // taken belongs to it.
+        // Add the keys whose index entries have been restored after a hash collision. Writes do not
+        // displace entries while a snapshot exists, so all of these keys existed when this snapshot
+        // was taken.
         let restored = former.state.index.restored_count() - before;
         self.check_still_valid().map(|()| former.len + restored)
     }
@@ -277,7 +279,8 @@ impl Snapshot {
         if is_same { Ok(()) } else { Err(Error::OtherStore) }
     }
 
-    /// Verifies any displaced index entries, so that the hash tables contain every key.
+    /// Restores any index entries that were replaced by writes of colliding keys, so that the hash
+    /// tables contain every key.
     fn verify_displaced(&self, former: &KeyspaceSnapshot) -> Result<()> {
         if former.restored.is_some() {
             self.check_still_valid()?;

@@ -81,8 +81,8 @@ impl Transaction {
                 // still be lost, so wait for them.
                 ReadMode::Snapshot if self.has_read_in_flight || has_scanned_in_flight => {
                     core.committer.flush()?;
-                    // Check the fence, because the writes have not been synced if the commit's
-                    // leader panicked.
+                    // Check whether the store has failed. If the thread leading the group commit
+                    // panicked, the writes were never synced.
                     core.contents.segments.fence.check().map(|()| None)
                 }
                 ReadMode::Snapshot => Ok(None),
@@ -170,8 +170,9 @@ impl Transaction {
                 }
             }
             for overlay in overlays.iter().filter(|overlay| !overlay.scans.is_empty()) {
-                // Try the log fingerprint first, because the range comparison treats a record moved
-                // by compaction as a change.
+                // First check whether anything has been written at all. Comparing the ranges alone
+                // could report a false conflict, because a record moved by compaction looks like a
+                // change.
                 let is_unchanged =
                     self.is_undisturbed(appender) || self.are_scans_unchanged(overlay, appender)?;
                 if !is_unchanged || self.may_have_expired(overlay) {

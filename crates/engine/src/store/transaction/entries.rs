@@ -31,7 +31,8 @@ pub struct TransactionEntries<I = Iter> {
 #[derive(Debug)]
 struct Merge<I> {
     snapshot: Snapshot,
-    /// The index of this iterator's scan in the overlay's list of scans.
+    /// The position of this iterator's entry in the list of scans that the transaction keeps for
+    /// the keyspace.
     scan: usize,
     stored: I,
     /// Converts a new snapshot range to the type of `stored`, so that iteration can resume after
@@ -39,8 +40,8 @@ struct Merge<I> {
     convert: fn(Range) -> I,
     /// The snapshot entries that have been read ahead from the front and from the back.
     ahead: [Option<Entry>; 2],
-    /// Whether an entry could not be read. If so, no ranges are recorded as empty, because that
-    /// would hide the error from other iterators.
+    /// Whether this iterator has failed to read an entry. After a failure it stops marking key
+    /// ranges as empty, because other iterators would skip those ranges and miss the error.
     has_failed: bool,
 }
 

@@ -66,17 +66,17 @@ pub struct Transaction {
     in_flight: InFlightWrites,
     has_read_in_flight: bool,
     source: ReadMode,
-    /// The sequence number of the newest write that the transaction may observe.
+    /// The sequence number of the newest write that is visible to the transaction.
     last: Sequence,
     /// The read set: the version observed for each key, or `None` if the key was absent.
     reads: HashMap<(KeyspaceNumber, Vec<u8>), Option<Sequence>>,
     /// The state of the log when this attempt began, if it has exclusive write access.
     log_state: Option<LogFingerprint>,
-    /// Whether the previous attempt failed although nothing was written in between, which means
-    /// that only expiring keys caused the conflict.
+    /// Whether expired keys are ignored when checking for conflicts. This is set if the previous
+    /// attempt conflicted even though nothing was written, which only key expiry can cause.
     ignores_expiry: bool,
-    /// The state of the log at `last`. Set only if the transaction reads the newest state and the
-    /// snapshot may be missing some of it.
+    /// A fingerprint of the log as of sequence number `last`. It is set only if the transaction
+    /// reads the latest data, and that data may include writes that its snapshot lacks.
     newer_than_snapshot: Option<LogFingerprint>,
     /// The offset between the expiry clock and the wall clock when the transaction began.
     deviation: i64,
@@ -114,7 +114,7 @@ fn empty_if_dropped<T>(found: Result<Option<T>>) -> Result<Option<T>> {
     }
 }
 
-/// Reads and writes.
+/// Methods for reading and writing keys within a transaction.
 impl Transaction {
     /// Returns the value of `key` as seen by this transaction, or `None` if the key does not exist.
     pub fn get(&mut self, keyspace: &Keyspace, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>> {
@@ -253,8 +253,9 @@ impl Transaction {
         let mut log_state = None;
         let (snapshot, in_flight) = match source {
             ReadMode::Newest => (store.snapshot()?, InFlightWrites::default()),
-            // Copy all in-flight writes instead of waiting for them. Their commit may run a
-            // callback that writes, and that write would be waiting for this transaction.
+            // Copy the in-flight writes instead of waiting for them, which could deadlock: their
+            // completion callbacks may start another write, and that write would block until this
+            // transaction ends.
             ReadMode::Snapshot if turn.is_some() => {
                 let appender = store.core().log_end.lock();
                 log_state = Some(LogFingerprint::of(&appender));
@@ -326,8 +327,9 @@ impl Transaction {
                 return self.conflict(ReadMode::Snapshot);
             }
             (None, None) => {
-                // A key that was in flight when the transaction began leaves no trace if it has
-                // since been removed, so fall back to the snapshot if the log has changed.
+                // The key may have had a write in flight when the transaction began and been
+                // removed since. We cannot detect that directly, so fall back to the snapshot if
+                // the log has changed at all.
                 let has_changed = |then| then != LogFingerprint::of(&core.log_end.lock());
                 if self.newer_than_snapshot.is_some_and(has_changed) {
                     self.switch_to_snapshot()?;

@@ -105,8 +105,8 @@ impl Overlay {
         self.writes.iter().filter_map(|(key, versions)| Some((&**key, &versions.last()?.write)))
     }
 
-    /// Returns the next unread key at the given end of a scan that has a buffered write, even if
-    /// that write is too recent for the scan to see.
+    /// Returns the next key with a buffered write in the scan's unread range, starting from the
+    /// given end. The write may be too recent to be visible to the scan.
     pub fn next_key(&self, scan: usize, end: End) -> Option<&[u8]> {
         let mut unread = self.writes.range::<[u8], _>(self.scans[scan].unread_range()?.bounds());
         let next = if end == End::Start { unread.next() } else { unread.next_back() };

@@ -17,8 +17,9 @@ const OPTIMISTIC_ATTEMPTS: u32 = 3;
 /// Maximum number of attempts. It is reached only through conflicts with writes that ignore
 /// exclusive access, such as those of replicated logs.
 const MAX_ATTEMPTS: u32 = 10_000;
-/// Maximum number of retries after the transaction's snapshot has been invalidated. Retrying is
-/// worthwhile because one snapshot that uses too much memory invalidates all of them.
+/// Maximum number of retries after the transaction's snapshot has been invalidated. When any
+/// snapshot uses too much memory, all snapshots are invalidated, so this transaction may not be at
+/// fault and a retry may succeed.
 const MAX_ENDED_SNAPSHOTS: u32 = 8;
 
 /// The retry state that a transaction carries between attempts.

@@ -49,8 +49,8 @@ pub fn options(disk: &SimDisk, durability: Durability) -> Options {
 }
 
 thread_local! {
-    /// Whether this thread's test uses colliding hashes and evicts all pages before each step, so
-    /// that writes skip reading the records that they replace.
+    /// Whether the current test simulates a cold cache. Such a test uses colliding hashes and
+    /// evicts all pages before each step, so that writes skip reading the records they replace.
     pub static IS_COLD: Cell<bool> = const { Cell::new(false) };
 }
 

@@ -25,12 +25,13 @@ pub struct WorkloadProgress {
 }
 
 impl WorkloadProgress {
-    /// Returns the allowed numbers of steps whose effects are present after a power failure.
+    /// Returns the minimum and maximum number of workload steps that may survive a power failure.
     pub fn steps_surviving_power_loss(&self) -> std::ops::RangeInclusive<usize> {
         self.durable..=self.acknowledged + usize::from(self.in_flight)
     }
 
-    /// Returns the allowed numbers of steps whose effects are present after the process is killed.
+    /// Returns the minimum and maximum number of workload steps that may survive if the process is
+    /// killed.
     pub fn steps_surviving_kill(&self) -> std::ops::RangeInclusive<usize> {
         self.acknowledged..=self.acknowledged + usize::from(self.in_flight)
     }

@@ -25,7 +25,7 @@ pub struct WorkloadBuilder {
 }
 
 impl WorkloadBuilder {
-    /// Creates an empty script.
+    /// Creates a builder with no steps.
     pub fn new() -> WorkloadBuilder {
         WorkloadBuilder::default()
     }
@@ -104,7 +104,7 @@ impl WorkloadBuilder {
         self.step(WorkloadStep::Advance(Duration::from_millis(millis)))
     }
 
-    /// Returns the recorded steps and leaves the script empty.
+    /// Returns the recorded steps and leaves the builder empty.
     pub fn finish(&mut self) -> Vec<WorkloadStep> {
         std::mem::take(&mut self.steps)
     }

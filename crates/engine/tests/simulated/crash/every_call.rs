@@ -79,8 +79,8 @@ impl<'a> ExhaustiveCrashTest<'a> {
         assert_eq!(progress.acknowledged, self.history.steps.len());
         drop(store);
         let trace = disk.trace();
-        // Skip reads: a crash before a read leaves the same image as a crash before the next
-        // change, with weaker guarantees.
+        // There is no need to crash before a read. Crashing before the next modification produces
+        // the same disk image and checks it against stricter requirements.
         for call in trace.iter().filter(|call| changes_disk(call)) {
             self.crash_before(call);
             if call.kind == CallKind::Write {

@@ -88,8 +88,8 @@ const RECORDED_TYPES: &[Step] = &[
     Type("two", "u8"),
 ];
 
-/// A workload of range removals. Ranges of three or more keys are removed through the manifest, and
-/// smaller ones with a batch.
+/// A workload of range removals. Removing three or more keys records the range in the manifest,
+/// while removing fewer writes an ordinary batch.
 const REMOVED_RANGES: &[Step] = &[
     Set("two", "a1", 900),
     Set("two", "a2", 900),

@@ -1,5 +1,5 @@
-//! Tests writes that race with compaction and checkpoints, by injecting them before each disk read
-//! and write that those make.
+//! Tests writes that race with compaction and checkpointing, by injecting a write before each disk
+//! access that the background work makes.
 //!
 //! A wrapper around the simulated disk runs a writer just before a chosen call. This reliably hits
 //! narrow windows, such as when a record has been copied but the index does not point to the copy
@@ -64,8 +64,8 @@ impl Gate {
 struct GatedFile {
     gate: Gate,
     file: Arc<dyn DiskFile>,
-    /// The lowest offset at which I/O on this file holds no lock that a writer needs, so that a
-    /// write can be injected.
+    /// The lowest file offset at which a concurrent write can be injected. I/O below this offset
+    /// runs under a lock that the injected write would need.
     open_from: u64,
 }
 
@@ -398,8 +398,9 @@ fn a_value_survives_a_deadline_change_during_compaction() {
     assert!(calls.count() > 8);
 }
 
-/// Compaction may copy a record that is being removed concurrently. A tombstone is kept only while
-/// a segment created before it exists, so the copy must not end up in a newer segment.
+/// A key that is removed while compaction copies its record must stay removed. A tombstone is
+/// dropped once all older segments are gone, so a copy in a newer segment could outlive the
+/// tombstone and resurrect the key.
 #[test]
 fn what_was_removed_while_it_was_copied_stays_hidden() {
     let mut copies = 0;

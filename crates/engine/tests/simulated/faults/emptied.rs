@@ -254,8 +254,8 @@ fn a_store_whose_reserve_was_once_incomplete_is_emptied() {
     bench.empty(count);
 }
 
-/// An open reader keeps the old segments on disk, so the removes exhaust their share of the
-/// reserve. Compaction must still have room afterwards.
+/// An open reader prevents old segments from being deleted, so removing keys uses up all the disk
+/// space reserved for removals. Compaction must still have room to run afterwards.
 #[test]
 fn removes_blocked_by_a_reader_leave_room_for_compaction() {
     let bench = Fixture::new(3 << 20, tiny_options().segment_size(4 << 20));
@@ -329,7 +329,7 @@ fn updates_work_on_a_full_disk_but_leave_the_space_for_removes() {
         batch.set(key(number), [b'y'; 100]).set_claim(SpaceClaim::Update);
         bench.store.write_unsynced(&batch)
     };
-    // These updates create many times more garbage than their share of the reserve can hold.
+    // These updates create far more garbage than fits in the disk space reserved for them.
     (0..3000).for_each(|number| _ = update(number % 50).unwrap());
     let total = (count..).find(|number| update(*number).is_err()).unwrap();
     assert!((count + 100..count + count / 10).contains(&total), "{count} grew to {total}");

@@ -118,8 +118,8 @@ fn a_disk_full_of_other_things_refuses_a_new_store_and_then_takes_it() {
 
 const MIB: u64 = 1 << 20;
 
-/// There is a maximum offset at which a record can start, and a segment created for one huge value
-/// extends beyond it.
+/// Writes must keep working after a huge value, even though the segment created for it extends past
+/// the maximum offset at which a record can start.
 #[test]
 fn a_value_longer_than_any_segment_does_not_stop_what_comes_after_it() {
     let disk = SimDisk::with_seed(1);

@@ -41,7 +41,7 @@ pub enum TestDisk {
 }
 
 impl TestDisk {
-    /// Creates a machine with an empty simulated disk.
+    /// Creates an empty simulated disk.
     pub fn simulated(reads: Reads) -> TestDisk {
         let disk = SimDisk::with_seed(7);
         disk.set_read_mode(reads);
@@ -453,8 +453,9 @@ impl Harness {
         if self.keyspace().kind() == Keyspace::ordered() {
             self.compare_order(&live);
         }
-        // Skip counting under a memory budget, because it would verify all blind writes before
-        // later operations encounter them.
+        // Under a memory budget, writes may skip reading the records they replace. Counting the
+        // keys would force those reads, so skip it to let later operations run against the
+        // unresolved writes.
         if self.setup.memory_budget == u64::MAX {
             self.compare_counts();
         }

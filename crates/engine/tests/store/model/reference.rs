@@ -106,8 +106,8 @@ impl ReferenceStore {
         self.entries().len() as u64
     }
 
-    /// Returns the entries of all keyspaces if the store's live-byte count must match them exactly,
-    /// and `None` otherwise.
+    /// Returns all entries that the store's live-byte count should cover, or `None` if the model
+    /// cannot predict that count exactly.
     pub fn counted_entries(&self) -> Option<impl Iterator<Item = &Entry>> {
         (!self.is_size_unknown).then(|| self.keyspaces.iter().flat_map(BTreeMap::values))
     }

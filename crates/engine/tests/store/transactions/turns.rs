@@ -108,8 +108,8 @@ fn a_long_transaction_finishes_beside_writers_and_loses_no_update() {
             done.unwrap();
             writers.map(|writer| writer.join().unwrap()).iter().sum()
         });
-        // Allow one extra attempt per writer, because each may have been admitted just before the
-        // transaction got its exclusive turn.
+        // Allow one extra attempt per writer, because each may have started a write just before the
+        // transaction gained exclusive write access.
         assert!(runs <= 4 + 2, "{runs} runs");
         let values = store.iter().filter_map(|entry| number(Some(entry.unwrap().value)));
         assert_eq!(values.sum::<u64>(), KEYS + updates);

@@ -1,5 +1,5 @@
-//! The list of all commands, passed to modules that cannot use the registry because the registry
-//! depends on them.
+//! The list of all commands. The command registry passes this list to the modules it depends on,
+//! which avoids a circular dependency.
 
 use std::fmt;
 

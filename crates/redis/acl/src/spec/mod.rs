@@ -42,7 +42,8 @@ pub struct CommandSpec {
     pub special: SpecialCommand,
     pub properties: Properties,
     pub runs_on: RunsOn,
-    /// Decides whether a request may take long, if that depends on its arguments.
+    /// A predicate that identifies potentially slow requests, for commands whose running time
+    /// depends on their arguments.
     pub may_take_long_if: Option<fn(Args<'_>) -> bool>,
     /// The command's name in lowercase. For a subcommand, this excludes the container's name.
     pub name: &'static str,
@@ -65,8 +66,8 @@ pub struct CommandSpec {
     pub docs: Docs,
     /// Whether the command applies to the whole keyspace without naming any key, as `DBSIZE` does.
     pub is_about_all_keys: bool,
-    /// How the command accesses the values of all keys without naming them, as `PSYNC` does. `None`
-    /// for other commands.
+    /// For a command such as `PSYNC` that implicitly accesses every key's value, the kind of access
+    /// it needs. `None` for other commands.
     pub all_values: Option<KeyFlags>,
     /// Whether the command has no keys and behaves identically on every node, so that it may be
     /// forwarded.
@@ -184,7 +185,8 @@ impl CommandSpec {
         if self.arity < 0 { count >= wanted } else { count == wanted }
     }
 
-    /// Returns whether the command or its container declares this property.
+    /// Returns whether the command has `property`, either directly or inherited from its parent
+    /// command.
     #[inline(always)]
     pub const fn has(&self, property: Properties) -> bool {
         self.properties.contains(property)

@@ -1,8 +1,9 @@
 //! The commands that the server handles as special cases.
 
-/// Identifies a command whose arguments or meaning some code besides its handler has to interpret.
+/// Identifies a command that the server has to recognize outside of its handler, for example to
+/// inspect its arguments.
 ///
-/// A rule that may apply to further commands belongs in [`Properties`](super::Properties) instead.
+/// Behavior that several commands could share belongs in [`Properties`](super::Properties) instead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SpecialCommand {
     /// A command that needs no special handling.
@@ -25,8 +26,8 @@ pub enum SpecialCommand {
     Select,
     Watch,
 
-    // Ordinary requests are compared only with the variants above. The following ones matter to
-    // replay, logging and commands on all shards.
+    // Normal request processing checks only for the variants above. The variants below are used for
+    // replay, for logging and for commands that run on all shards.
     /// `ACL SETUSER` and `ACL CLUSTER-SETUSER`.
     AclSetUser,
     /// `CONFIG SET` and `CONFIG CLUSTER-SET`.
@@ -41,7 +42,7 @@ pub enum SpecialCommand {
     FlushAll,
     FlushDb,
     FunctionLoad,
-    /// The `HELP` subcommand of any container.
+    /// The `HELP` subcommand of any command, such as `CLIENT HELP`.
     Help,
     Info,
     Keys,

@@ -91,8 +91,8 @@ fn insert_all(
     for item in items.iter() {
         let outcome = filter.insert(&mut value, item)?;
         if outcome == Insertion::Full {
-            // A replayed command reports no error, because the primary rejected the same item and
-            // nothing is lost.
+            // When replaying a command, do not report a full filter as an error. The primary
+            // rejected the same item, so no data is lost.
             outcomes.push(if value.is_replayed() { Insertion::Present } else { outcome });
             break;
         }

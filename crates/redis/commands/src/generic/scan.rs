@@ -85,7 +85,8 @@ fn scan(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
     all_keys::reply_with_scan_page(cx, scope, asked, reply)
 }
 
-/// Returns the cursor tag that identifies this node or its shards, or 0 on a standalone server.
+/// Returns the tag embedded in `SCAN` cursors to identify the node or shards that issued them. It
+/// is 0 on a standalone server.
 fn mark(cx: &Context<'_, '_>, scope: &KeyScope) -> u64 {
     if cx.caller.flags.limited_scope().is_some() {
         // The node that forwarded this request adds its own tag to the cursor.
@@ -104,8 +105,8 @@ fn position(cx: &Context<'_, '_>, cursor: u64, mark: u64) -> Result<ScanPosition
     }
     match cx.caller.reads {
         _ if cursor != 0 && cx.is_sharded() => Err(CURSOR_OF_OTHER_SHARDS),
-        // Fail instead of restarting, because a client that alternates between followers would
-        // never finish.
+        // The cursor came from another node. Return an error instead of restarting the scan,
+        // because a client that alternates between followers would restart forever.
         ReadFrom::Replicas { .. } if cursor != 0 => Err(CURSOR_OF_OTHER_NODE),
         // Restart the scan after a failover, which is safe because `SCAN` may return duplicates.
         _ => Ok(ScanPosition::START),

@@ -188,7 +188,8 @@ fn resolve_pattern(
     pattern: &[u8],
     element: &[u8],
 ) -> Result<Option<Vec<u8>>, CommandError> {
-    // The number of lookups (elements × patterns) may be too large for a worker.
+    // Count each lookup against the work budget, because elements × patterns lookups could block a
+    // worker thread for too long.
     cx.work_budget().count_element()?;
     if pattern == b"#" {
         return Ok(Some(element.to_vec()));

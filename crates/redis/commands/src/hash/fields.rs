@@ -77,8 +77,8 @@ pub(super) fn parse_deadline(
     let deadline = Expiry { amount, unit, base }.deadline_for_expire(cx.ttl_base_time());
     // The expiry clock may lag behind the wall clock, so the converted deadline can be negative.
     let deadline = deadline.map(|at| at.max(0).unsigned_abs());
-    // The expiry clock may also run ahead. Clamp for trusted senders, so that a backup with the
-    // maximum deadline can still be restored.
+    // Converting from wall-clock time can push a deadline past the maximum. Clamp it for trusted
+    // senders, so that a backup containing the maximum deadline can still be restored.
     let deadline = match cx.caller.sender.is_trusted() {
         true => deadline.map(|at| at.min(LATEST_DEADLINE)),
         false => deadline.filter(|at| *at <= LATEST_DEADLINE),

@@ -235,8 +235,8 @@ fn insert(
         |root, view, budget| {
             let new = texts.iter().map(|text| aryavarth_jsonpath::parse_with_budget(text, budget));
             let new = new.collect::<Result<Vec<Value>, _>>()?;
-            // A long array is loaded as an empty view that starts at the insertion point, so a
-            // valid index becomes 0.
+            // For a long array, only an empty slice at the insertion point was loaded, so any valid
+            // index maps to 0.
             let index =
                 index.map(|at| if at.unsigned_abs() <= view.omitted as u64 { 0 } else { at });
             Ok(edit::for_each_match(root, &view.path, budget, |value, around, budget| {

@@ -44,8 +44,8 @@ impl StepBudget {
         StepBudget(usize::MAX)
     }
 
-    /// Runs `work` with a budget that checks the memory of the command, and moves long work to
-    /// another thread.
+    /// Runs `work` under a budget that enforces the command's memory limit and moves slow commands
+    /// to another thread.
     pub fn with_budget<R>(
         &mut self,
         cx: &mut Context<'_, '_>,

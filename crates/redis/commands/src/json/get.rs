@@ -151,8 +151,8 @@ fn format_paths(
     for path in &paths {
         let view = DocumentView::load(cx, &mut document, path, NeededJsonPart::All)?;
         length += view.text.len();
-        // Views may overlap, so once they add up to the document's size, it is cheaper to parse the
-        // whole document once.
+        // The parts loaded for different paths may overlap. Once their total size reaches that of
+        // the document, it is cheaper to parse the whole document once.
         if length >= document.length() {
             views.clear();
             let text = document.text(cx)?;

@@ -185,8 +185,8 @@ fn covered(
             )?;
             Loaded { text, ..empty(container) }
         }
-        // Load the whole object, because an excerpt with every member may replace it and must
-        // preserve their order.
+        // Load the whole object. A partial load that included every member could be written back in
+        // place of the object, so it would have to preserve the member order.
         (CandidateChildren::Names(_), ContainerKind::Object) => return Ok(None),
         _ => empty(container),
     }))

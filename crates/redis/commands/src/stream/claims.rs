@@ -76,8 +76,8 @@ fn xclaim(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     let ids: Vec<_> = args.iter().skip(5).map_while(|text| StreamId::parse(text, 0).ok()).collect();
     let now = cx.ttl_base_time();
     let mut claimed = CountedItems::new(reply);
-    // Only a rewritten append-only file uses these options in this order. Such a file lists every
-    // pending ID, including those of deleted entries.
+    // This exact order of options identifies an `XCLAIM` from a rewritten append-only file. Such a
+    // file lists every pending ID, even if the entry has been deleted.
     let is_rewritten =
         args.len() == 12 && args.matches_keyword(10, "JUSTID") && args.matches_keyword(11, "FORCE");
     let keeps_deleted = is_rewritten && cx.caller.sender.is_trusted();

@@ -123,8 +123,8 @@ const TRIM: &[Argument] = &[
 /// [MAXLEN|MINID [=|~] threshold [LIMIT count]] *|id field value …`
 fn xadd(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let options = AddOrTrimOptions::parse(args, TrimCommand::Add, block_size(cx))?;
-    // A Redis primary replicates an idempotent producer's entry with an explicit ID, so trusted
-    // senders may combine the two.
+    // Trusted senders may combine `IDMP` with an explicit entry ID, because a Redis primary
+    // replicates idempotent entries in that form.
     if options.producer.is_some()
         && options.id != RequestedId::Automatic
         && !cx.caller.sender.is_trusted()

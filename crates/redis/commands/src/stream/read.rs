@@ -88,8 +88,9 @@ fn xread(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
     let mut reads = Vec::with_capacity(request.keys.len());
     for (key, id) in request.keys.iter().copied().zip(&request.ids) {
         let after = match StreamId::parse(id, 0) {
-            // With several keys, a key's type error takes precedence over a later invalid ID, so
-            // only a single-key read can skip the lookup.
+            // A single-key read with an explicit ID does not need to look up the key yet. With
+            // several keys the lookup is required, because a `WRONGTYPE` error must be reported
+            // before an invalid ID for a later key.
             Ok(after) if request.keys.len() == 1 && after != StreamId::MAX => after,
             _ => resolve_last_seen_id(cx, key, id)?,
         };

@@ -175,8 +175,8 @@ fn a_hash_is_stored_as_one_record_if_separate_records_do_not_fit() {
     with_client(|client, _| {
         client.run(&["HSET", "hash", "a", &"x".repeat(9000), "b", "2"]);
         let value = "y".repeat(9000);
-        // This leaves enough space to store the whole hash as one record, but not for separate
-        // field, root and owner records.
+        // This leaves enough space to store the hash as one record, but not as a large collection,
+        // which needs extra metadata records.
         let room = 9000 + 2 * ELEMENT_OVERHEAD;
         assert_eq!(run_within(client, room, &["HSET", "hash", "a", &value]), ":0\r\n");
         assert_eq!(client.run(&["HGET", "hash", "a"]), format!("$9000\r\n{value}\r\n"));

@@ -69,8 +69,8 @@ fn verify(client: &mut Client<'_>, key: &str) -> bool {
     true
 }
 
-/// Returns the replication commands recorded in the open batch, starting at the note with index
-/// `first`.
+/// Returns the replication commands attached to the open batch, skipping its first `first`
+/// annotations.
 fn replicated_commands(client: &mut Client<'_>, first: usize) -> Vec<u8> {
     let notes = client.queue().notes()[first..].iter();
     let packed = notes.flat_map(|note| match note {

@@ -244,7 +244,8 @@ fn many_random_elements_are_read_on_another_thread() {
 #[test]
 fn the_root_is_read_again_if_it_has_uncommitted_changes() {
     with_client(|client, _| {
-        // This command sees only committed values until it finds the root of a large collection.
+        // This command starts out reading only committed data, until it finds that the key holds a
+        // large collection.
         let is_member = |client: &mut Client<'_>| {
             client.with_context(&["SISMEMBER", "set", "a"], |cx, args| {
                 TestProbe(cx).call_state().visibility = Visibility::Committed;

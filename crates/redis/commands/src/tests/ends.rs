@@ -1,5 +1,5 @@
-//! Pops and appends rely on what the write queue has cached about the ends of a collection. These
-//! tests compare them with models while other commands change the same ends.
+//! Tests the write queue's cache of collection ends, which pops and appends rely on. Results are
+//! compared with a model while other commands modify the same ends.
 
 use std::collections::VecDeque;
 

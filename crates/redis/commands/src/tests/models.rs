@@ -120,7 +120,8 @@ fn run(seed: u64, commit: CommitTiming) {
                 }
             }
             log.commit_all(client);
-            // The store should hold one owner record plus two elements per member.
+            // The store should hold two elements per member, plus one record that names the key
+            // owning the set.
             let elements = client
                 .access
                 .data()

@@ -1,5 +1,5 @@
-//! Tests that single-element commands write the same records as the multi-element code path, which
-//! diffs two collections. Naming the same element twice forces the latter path.
+//! Tests that the single-element code path writes the same records as the multi-element path, which
+//! diffs two collections. A command that names the same element twice takes the multi-element path.
 
 use aryavarth_keyspace::handles::probe::TestProbe;
 

@@ -84,7 +84,8 @@ fn sets_are_combined_in_proportion_to_the_smallest_one() {
     });
 }
 
-/// Computing a set difference scans each set at most once, with at most as many lookups.
+/// Computing a set difference must scan each set at most once, and perform no more lookups in a set
+/// than it has members.
 #[test]
 fn a_difference_reads_each_set_once() {
     with_client(|client, _| {

@@ -23,7 +23,7 @@ const MEMORY_PER_PATH_BYTE: usize = 128;
 pub struct Path {
     text: String,
     steps: Vec<PathStep>,
-    /// Nesting depth, within the whole document, of the value that the first step applies to.
+    /// The nesting depth in the document at which evaluation of this path starts.
     pub(crate) around: usize,
 }
 

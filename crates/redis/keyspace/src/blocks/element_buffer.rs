@@ -17,8 +17,9 @@ pub struct ElementBuffer {
     spans: Vec<Span>,
 }
 
-/// The offsets of one element within the buffer. Its key consists of the prefix at `start`, the
-/// bytes from `middle` to `value`, and `zeros` zero bytes.
+/// The location of one element within the buffer. The element's key is assembled from three parts:
+/// the shared prefix at offset `start`, the bytes in `middle..value`, and `zeros` trailing zero
+/// bytes.
 #[derive(Clone, Copy, Debug)]
 struct Span {
     start: (u32, u32),
@@ -114,7 +115,7 @@ impl ElementBuffer {
         if element.value().len() < MAX_BUFFER_BYTES {
             return Some(element.to_element());
         }
-        // A value this long has filled the buffer, so no bytes follow it.
+        // A value this long fills the buffer, so it must be the last thing stored in it.
         let key = element.key();
         let span = &mut self.spans[number];
         span.end = span.value;

@@ -16,12 +16,14 @@ use aryavarth_write_path::ChangedRecord;
 
 use super::{BlockReadError, Blocks, ElementKeyRange, Record, Result, parse};
 
-/// Numbered lottery tickets (lots) for choosing a random element of a range by rejection sampling.
-/// Each element has exactly one ticket. Tickets for outdated records or for elements outside the
-/// range are blank.
+/// A range of indexes for picking a random element by rejection sampling.
+///
+/// Each element in the key range corresponds to exactly one index. Some indexes refer to outdated
+/// records or to elements outside the key range, and drawing one of them requires another try.
 pub struct SamplingTickets<'k> {
     keys: ElementKeyRange<'k>,
-    /// The ranks of the committed elements in the store, which map to the first sampling tickets.
+    /// The ranks of the committed elements in the store. The lowest sample indexes map to these
+    /// elements.
     stored: Range<u64>,
     pub count: u64,
 }
@@ -136,8 +138,8 @@ impl<'b> Blocks<'b> {
         Ok(SamplingTickets { keys, count: stored.end - first + changed, stored })
     }
 
-    /// Returns the key of the element that sampling ticket `lot` maps to, or `None` if it maps to
-    /// no element.
+    /// Returns the key of the element at the sample index `lot`, or `None` if there is no element
+    /// at that index.
     pub fn key_for_ticket(
         &self,
         SamplingTickets { keys, stored, .. }: &SamplingTickets<'_>,

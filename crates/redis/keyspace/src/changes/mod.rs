@@ -47,8 +47,9 @@ pub struct ChangeStream {
     store: KvStore,
     databases: Arc<Databases>,
     keyspace: Keyspace,
-    /// The retention period, `changes-keep`. If it is zero, this server records nothing and only
-    /// removes stream heads written by other servers.
+    /// How long changes are retained (the `changes-keep` setting). If it is zero, this server
+    /// records no changes, and only deletes the end-of-stream markers that other servers have
+    /// written.
     keep: Duration,
     /// Whether the whole dataset is being replaced. Records written during that time are marked,
     /// because a backup must not be restored to a partially loaded state.

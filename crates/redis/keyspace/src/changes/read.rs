@@ -63,14 +63,15 @@ pub enum ReadError {
 }
 
 impl ChangeStream {
-    /// Returns the next page of changes, or `None` if the stream has no valid head. This node must
-    /// have applied all committed changes.
+    /// Returns the next page of changes, or `None` if the stream has no valid head (the record that
+    /// marks its current end). This node must have applied all committed changes.
     ///
     /// # Errors
     /// Returns a [`ReadError`] if changes are missing or unreadable. A gap is reported only after
     /// the changes before it have been returned.
     pub fn read(&self, query: &ChangeQuery) -> Result<Option<ChangePage>, ReadError> {
-        // Read the head before the records, so that a concurrent commit is not mistaken for a gap.
+        // Read the stream's end position before its records, so that a concurrent commit is not
+        // mistaken for a gap.
         let head = self.head(query.shard)?.filter(|head| !head.is_in_doubt);
         head.map(|head| self.read_until(query, head.last)).transpose()
     }
@@ -104,7 +105,8 @@ impl ChangeStream {
         }
         match position {
             Position::ZERO => Ok(page),
-            // If the records end before the head, the read of the next page will report the gap.
+            // If the records stop short of the stream's end position, reading the next page will
+            // report the gap.
             _ if bytes > 0 => Ok(ChangePage { position, has_more: position < end, ..page }),
             _ if position.is_timestamp_only() && end < position => {
                 Ok(ChangePage { position, ..page })

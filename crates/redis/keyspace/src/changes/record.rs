@@ -30,7 +30,8 @@ use super::Position;
 /// and the fixed fields of the value.
 const OVERHEAD: u64 = 36 + 37 + 40;
 
-/// A sentinel position greater than that of any record. Span keys sort after it.
+/// A sentinel position greater than that of any change record. The keys of `ReplicationSpan`
+/// records sort after it.
 pub(super) const END: Position = Position { time: u64::MAX, number: u64::MAX };
 
 pub(super) const LOADING_MARKER: &str = "LOADING";
@@ -42,8 +43,8 @@ pub(super) struct ChangeStreamHead {
     /// to no change.
     pub last: Position,
     pub offset: u64,
-    /// Set while a change is being made outside of a batch. If the flag is never cleared, the next
-    /// record starts a new stream.
+    /// Set while a change that bypasses write batches is in progress. If a crash leaves the flag
+    /// set, the stream may be missing that change, so the next record starts a new stream.
     pub is_in_doubt: bool,
     /// The replication ID and offset, or `None` if replicas cannot resume from this stream.
     pub cursor: Option<ReplicationCursor>,
@@ -57,8 +58,8 @@ pub type ReplicationId = [u8; 40];
 pub struct ReplicationCursor {
     pub id: ReplicationId,
     pub offset: u64,
-    /// The time after which spans are no longer recorded for new batches. Each message to replicas
-    /// extends it.
+    /// The time after which replication data is no longer recorded for new batches. Each message
+    /// sent to replicas extends this deadline.
     pub(super) deadline: UnixMillis,
 }
 

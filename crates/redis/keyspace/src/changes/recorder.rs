@@ -16,15 +16,15 @@ use crate::changes::translate;
 
 /// Size in bytes at which a change record is closed and a new one is started.
 const RECORD_LENGTH: usize = 64 << 10;
-/// Total size in bytes to which change descriptions may grow a batch.
+/// Maximum size of a batch, in bytes, after its change stream records have been added.
 const MAX_DESCRIBED_BATCH_BYTES: u64 = 64 << 20;
-/// Bytes that are always available for change descriptions, because commands leave this much of the
-/// store's batch size limit unused.
+/// Bytes in each batch that are reserved for change stream records. Commands always stay this far
+/// below the store's batch size limit.
 const RESERVED_DESCRIPTION_BYTES: u64 = 512 << 10;
 /// Maximum overhead of a batch operation in addition to its key and value, in bytes.
 const OPERATION_OVERHEAD: u64 = 48;
-/// Length thresholds in bytes for shortening change descriptions. They are applied in order until
-/// the descriptions fit into the batch.
+/// If a batch's changes are too large to record, those above a size threshold are replaced with
+/// short `CHANGED` notices. These thresholds, in bytes, are tried in order until the changes fit.
 const SHORTENED_ABOVE: [usize; 3] = [1 << 20, 1 << 10, 0];
 
 type Change<'n> = (Database, Cow<'n, EncodedCommands>);
@@ -34,8 +34,8 @@ pub(super) struct BatchChanges<'n> {
     pub of_keys: Vec<Change<'n>>,
     /// Encoded commands that change function libraries. They are sent only to replicas.
     pub of_functions: Vec<u8>,
-    /// Whether any change was shortened to `CHANGED` or is part of a dataset load. A replica cannot
-    /// replay such records.
+    /// Whether a replica would be unable to replay these changes, because some were replaced with a
+    /// `CHANGED` notice or are part of a dataset load.
     pub are_inexact: bool,
     is_of_load: bool,
 }
@@ -233,8 +233,8 @@ fn restored_head(batch: &WriteBatch, shard: ShardId) -> Option<Effect<'_>> {
     leading_head(batch, shard).filter(|effect| *effect != Effect::Remove)
 }
 
-/// Returns the first effect of a batch if it targets the stream's head, rather than any other key
-/// in that keyspace.
+/// Returns the first operation of `batch` if it modifies the record that marks the end of the
+/// change stream.
 fn leading_head(batch: &WriteBatch, shard: ShardId) -> Option<Effect<'_>> {
     let first = batch.operations().next();
     first

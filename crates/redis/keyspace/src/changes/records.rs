@@ -23,8 +23,8 @@ enum Payload {
     Empty,
 }
 
-/// Serializes a packed value, omitting anything that has expired by `now`. Returns `None` if the
-/// record is malformed or is the root of a large value.
+/// Serializes a value stored in a single record, omitting anything that has expired by `now`.
+/// Returns `None` if the record is malformed or holds only the metadata of a large value.
 fn payload(store: &KvStore, tag: ValueTag, bytes: &[u8], now: UnixMillis) -> Option<Payload> {
     if tag == ValueTag::PLAIN {
         return Some(Payload::Dumped(rdb::encode_string(bytes)));
@@ -45,8 +45,8 @@ pub fn to_unix_millis(store: &KvStore, deadline: UnixMillis) -> u64 {
     store.clock().to_wall_time(deadline).0.clamp(1, i64::MAX.unsigned_abs())
 }
 
-/// Returns commands that reproduce `effect` regardless of the key's previous value. Returns `None`
-/// if the record is malformed or is the root of a large value.
+/// Returns Redis commands that reproduce the write `effect` regardless of the key's previous value.
+/// Returns `None` if the record is malformed or holds only the metadata of a large value.
 pub fn overwrite_commands(
     store: &KvStore,
     key: &[u8],

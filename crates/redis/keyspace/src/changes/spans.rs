@@ -72,8 +72,9 @@ pub struct ReplaySummary {
 }
 
 impl ChangeStream {
-    /// Appends a batch's span to `added`, which holds the batch's change records up to position
-    /// `last`. Returns the new replication cursor.
+    /// Records a batch's section of the replication stream by appending it to `added`, and returns
+    /// the new replication cursor. `added` already holds the batch's change records up to position
+    /// `last`.
     pub(super) fn add_span(
         &self,
         before: ChangeStreamHead,
@@ -165,7 +166,8 @@ impl ChangeStream {
             if !follows {
                 return Err(missing());
             }
-            // A replication ID is also valid for the history that precedes its first span.
+            // Accept the replica's replication ID even if it first appears later in the stream,
+            // because an ID also covers the history before it.
             is_known |= span.id == id;
             if span.offsets.end > offsets.start {
                 has_field_deadlines |= span.has_field_deadlines;

@@ -69,9 +69,9 @@ fn add_record(
     store: &KvStore,
     Operation { keyspace, key, effect }: Operation<'_>,
 ) -> Option<()> {
-    // Skip records that are not visible on their own. Elements become visible through a root or
-    // `BatchNote::Changed`, and are garbage otherwise. Staged keys become visible when they are
-    // moved into their database.
+    // Skip records that clients cannot see directly. Changes to collection elements are reported
+    // through the collection's key or a `BatchNote::Changed`, and staged keys are reported when
+    // they are moved into their database.
     if keyspace == ELEMENTS.number || is_staged(keyspace) {
         return Some(());
     }
@@ -99,8 +99,8 @@ pub fn append_to_backlog(
     selected: &mut Option<KeyspaceNumber>,
     backlog: &mut Backlog,
 ) -> Option<()> {
-    // A replica rejects `FUNCTION RESTORE` inside a transaction, so catalog changes are sent first,
-    // as they are in a span.
+    // Send changes to functions and indexes first, because a replica rejects `FUNCTION RESTORE`
+    // inside a transaction. The persisted replication stream uses the same order.
     for (_, commands) in changes.iter().filter(|(keyspace, _)| keyspace.is_none()) {
         backlog.append(&commands.packed);
     }

@@ -26,7 +26,8 @@ impl Data {
         self.limit.set_machine_limits(self, room);
     }
 
-    /// Returns the number of index entries, counting each record of a large collection as several.
+    /// Returns the size of the index in entries. Records of large collections use more memory, so
+    /// each counts as several entries.
     pub fn indexed_records(&self) -> u64 {
         self.store.indexed_records()
             + (INDEX_ENTRIES_PER_ELEMENT - 1) * self.databases.elements_keyspace().len()
@@ -74,8 +75,9 @@ impl Data {
         self.store.slows_writers()
     }
 
-    /// Requests that in-memory files release memory if a write of `bytes` needs it. Returns whether
-    /// the write should wait for this, because it would be rejected now.
+    /// When the store's files are kept in memory, asks the store to free enough for a write of
+    /// `bytes` bytes. Returns `true` if the write should wait, because it would be rejected right
+    /// now.
     #[cold]
     pub fn request_memory_for_write(&self, bytes: usize) -> bool {
         let copies = COPIES + usize::from(self.write_queues.observers().wants_descriptions());
@@ -83,10 +85,12 @@ impl Data {
             && self.memory.request_memory(bytes, bytes.saturating_mul(copies))
     }
 
-    /// Returns a counter of the eviction's progress, or `None` unless writes are waiting for it.
+    /// Returns a counter that increases as eviction makes progress, or `None` if no writes are
+    /// waiting for eviction.
     pub fn awaited_eviction_steps(&self) -> Option<u64> {
         let steps = self.eviction.steps.get()?.load(std::sync::atomic::Ordering::Relaxed);
-        // Without `maxmemory`, the eviction is idle, and writes can only be waiting for compaction.
+        // Without `maxmemory`, nothing is evicted, so delayed writes must be waiting for
+        // compaction.
         (self.write_admission() == WriteAdmission::Waiting && self.eviction.is_needed())
             .then_some(steps)
     }
@@ -111,8 +115,8 @@ impl Data {
         self.limit.size.peak_bytes()
     }
 
-    /// Returns whether the initial count of the dataset is still running, so that the reported size
-    /// is too low.
+    /// Returns whether the initial scan that measures the dataset is still running. Until it
+    /// finishes, the reported size is too low.
     pub fn is_initial_count_running(&self) -> bool {
         self.store.is_meter_scan_running()
     }
@@ -143,8 +147,8 @@ impl Data {
         self.exceeds_limit() && !sender.is_trusted()
     }
 
-    /// Returns how long the dataset has exceeded `maxmemory`, both in the current period and in
-    /// total.
+    /// Returns two durations: the time since the dataset last went over `maxmemory` (zero if it is
+    /// within the limit now), and the total time it has spent over the limit.
     pub fn time_over_limit(&self) -> (Duration, Duration) {
         self.limit.time_over_limit()
     }

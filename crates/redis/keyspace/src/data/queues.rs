@@ -141,8 +141,8 @@ impl Data {
         self.await_commit(proposed)
     }
 
-    /// Commits a batch of reserved keys on a standalone server, first waiting for any lock on all
-    /// keys to be released.
+    /// Commits a batch that writes the server's internal keys on a standalone server. If a command
+    /// has locked all keys, waits for it first.
     pub fn commit_reserved(&self, batch: WriteBatch) -> Result<(), BatchError> {
         let proposed = self.await_first_queue().propose(batch);
         self.await_commit(proposed)
@@ -182,8 +182,9 @@ impl Data {
         self.lock_queue(queue_id).waiters().remove(waiter);
     }
 
-    /// Returns whether a key that a command waits for in this queue has expired or was written.
-    /// Returns false if the queue is locked, so the caller must ask again later.
+    /// Returns whether any command blocked on this queue should be woken because its key has
+    /// expired or been written. Returns `false` if the queue is locked, so the caller must poll
+    /// again later.
     pub fn has_due_waiters(&self, queue_id: QueueId) -> bool {
         let state = self.write_queues.get(queue_id).try_lock();
         state.is_some_and(|mut state| state.waiters().mark_expired_keys(self.now()))

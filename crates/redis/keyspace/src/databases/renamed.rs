@@ -47,8 +47,8 @@ pub fn copy_to_slots(store: &KvStore, elements: &Keyspace, keyspaces: &[Keyspace
     Ok(())
 }
 
-/// Copies the elements of a collection to a new collection ID, and then points the root record at
-/// the copy.
+/// Copies the elements of a collection to a new collection ID, and then updates the collection's
+/// key to refer to the copy.
 fn copy(
     store: &KvStore,
     elements: &Keyspace,

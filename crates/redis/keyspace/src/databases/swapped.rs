@@ -31,8 +31,8 @@ const STEP: usize = 256;
 /// Number of bytes to move per batch.
 const BATCH_BYTES: u64 = 4 << 20;
 
-/// Moves each database that a cluster uses into the keyspace with its own number. Numbers taken by
-/// an application's keyspaces are left alone.
+/// Moves each database that a cluster uses into the keyspace whose number matches the database
+/// number. Numbers taken by an application's keyspaces are left alone.
 ///
 /// # Errors
 /// Fails if the store cannot be written, or if a database that must move contains a corrupt record.

@@ -21,27 +21,27 @@ use parking_lot::Mutex;
 
 use super::timeline::{Timeline, TimelinePoint};
 
-/// The mark of keys accessed in the current period. Mark 0 means that a key has not been accessed
-/// since it was written.
+/// The LRU mark given to a key when it is accessed. Marks are periodically aged to lower values,
+/// and 0 means that the key has not been accessed since it was written.
 const NOW: u8 = MARKS as u8 - 1;
-/// Minimum duration of one access period.
+/// Minimum length of the time intervals into which key accesses are grouped for LRU eviction.
 const MIN_PERIOD: Duration = Duration::from_millis(50);
-/// Limits the aging of access marks to `1 / PASS_SHARE` of the elapsed time.
+/// Aging the per-key access statistics may take at most `1 / PASS_SHARE` of the elapsed time.
 const PASS_SHARE: u32 = 100;
 /// The interval at which LFU counters decay.
 const DECAY_INTERVAL: Duration = Duration::from_secs(60);
 /// Number of samples kept for mapping sequence numbers to write times.
 const KNOWN_WRITES: usize = 64;
 
-/// The kind of access statistics that the per-key marks record.
+/// The kind of access statistics that are kept for each key.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u8)]
 pub enum AccessTrackingMode {
     #[default]
     Nothing,
-    /// Marks record when each key was last accessed.
+    /// Track when each key was last accessed, for LRU eviction.
     Times,
-    /// Marks record how frequently each key is accessed.
+    /// Track how frequently each key is accessed, for LFU eviction.
     Counts,
 }
 
@@ -60,11 +60,12 @@ impl AccessTrackingMode {
     }
 }
 
-/// A period of time whose key accesses share one mark. The default value precedes all other
-/// periods.
+/// A time interval used to approximate LRU order: all keys last accessed within it get the same
+/// access mark. The default value sorts before all other intervals.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct AccessPeriod {
-    /// The start of the period on the monotonic clock, in microseconds plus 1.
+    /// The monotonic time at which the interval began, in microseconds. It is offset by 1 so that
+    /// it is never zero.
     pub began: u64,
     /// The sequence number of the last write before the period ended.
     pub last_version: Sequence,
@@ -87,13 +88,14 @@ const fn uses_of(counter: u8) -> u32 {
 #[derive(Default)]
 pub struct AccessTracker {
     kept: AtomicU8,
-    /// Whether any key has been accessed in the current period.
+    /// Whether any key has been accessed since the access marks were last aged.
     has_present: AtomicBool,
     history: Mutex<History>,
 }
 
 struct History {
-    /// The end time and last sequence number of each completed access period, for up to 30 periods.
+    /// The end time and last sequence number of up to 30 past time intervals. A key's LRU mark
+    /// identifies the interval in which it was last accessed.
     moments: Timeline<Sequence>,
     writes: Timeline<Sequence>,
     next_pass: Duration,
@@ -149,7 +151,8 @@ impl AccessTracker {
         self.kept.store(kept as u8, Ordering::Relaxed);
     }
 
-    /// Ages the access marks if a pass is due. Called several times per second.
+    /// Ages the per-key access statistics if enough time has passed. Called several times per
+    /// second.
     pub fn age_marks(&self, store: &KvStore) {
         let mut history = self.history.lock();
         let now = clock::monotonic();
@@ -217,11 +220,12 @@ impl AccessTracker {
 }
 
 impl History {
-    /// Closes the current access period and starts a new one. Returns the mapping from old marks to
-    /// new marks.
+    /// Starts a new time interval for LRU tracking. This renumbers the past intervals, so it
+    /// returns a table that maps each key's old access mark to its new one.
     fn begin_period(&mut self, now: Duration, last_version: Sequence) -> [u8; MARKS] {
-        // The most recently completed period is number 30, the one before it 29, and so on. When a
-        // period is dropped, its keys join the next one, and earlier periods keep their numbers.
+        // Past time intervals are numbered downwards from 30, newest first. If adding this interval
+        // drops an older one, the dropped interval's keys are merged into the next newer one, and
+        // the intervals before it keep their numbers.
         let last_kept = self.moments.add(now, last_version).map_or(0, |dropped| dropped as u8 + 1);
         std::array::from_fn(|mark| {
             let moment = mark as u8;
@@ -246,8 +250,9 @@ fn incremented_mark(mark: u8) -> u8 {
     mark as u8 + u8::from(fastrand::u32(..uses) == 0)
 }
 
-/// Returns the mapping from old to new marks for decay step number `time`. A mark that is `n`
-/// counter values above the next lower one decays only on every `n`th step.
+/// Returns a table that maps each LFU mark to its value after decay step number `time`. Adjacent
+/// marks can stand for counters that are `n` apart, in which case the higher mark decays only on
+/// every `n`th step.
 fn decayed_marks(time: u64) -> [u8; MARKS] {
     std::array::from_fn(|mark| {
         let Some(lower) = mark.checked_sub(1) else { return 0 };

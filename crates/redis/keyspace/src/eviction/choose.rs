@@ -30,8 +30,8 @@ const RECORDS: usize = 4096;
 const MAX_CANDIDATES: usize = 4096;
 /// Each pass over the log selects one in this many keys as victims.
 const SHARE: usize = 8;
-/// How long selected victims stay valid, as a multiple of the duration of the pass that found them.
-/// They expire because newer keys may rank lower.
+/// Keys selected for eviction are discarded after this many times the duration of the scan that
+/// found them, because better candidates may have been written since.
 const LIFETIME: u32 = 4;
 
 /// A candidate for eviction. Candidates are ordered by rank.
@@ -77,7 +77,8 @@ pub struct VictimScan {
     round: Round,
 }
 
-/// The state of one pass over the log, covering the keys at or above the rank threshold.
+/// The state of one scan of the log for eviction candidates. It tracks the keys that did not rank
+/// low enough to be selected immediately.
 #[derive(Default)]
 struct Round {
     position: LogPosition,
@@ -104,9 +105,11 @@ impl Round {
         }
     }
 
-    /// Finishes the pass, and returns the rank threshold for the next one and the victims. The
-    /// number of victims doubles with each preceding fruitless pass, because the lowest-ranked keys
-    /// may be constantly locked or rewritten.
+    /// Finishes a scan of the log, and returns the rank threshold for the next scan and the keys to
+    /// evict.
+    ///
+    /// The number of keys doubles for each preceding scan that evicted nothing, because the
+    /// lowest-ranked keys may be constantly locked or rewritten.
     fn end(mut self, barren_rounds: u32) -> (Option<EvictionRank>, Vec<Victim>) {
         let wanted = self.keys.div_ceil(SHARE);
         let bound = (wanted > MAX_CANDIDATES)
@@ -224,8 +227,8 @@ fn rank(data: &Data, ranking: &Ranking, record: &CurrentRecord) -> Option<Evicti
         });
         let id;
         (deadline, id) = read.ok()??;
-        // Writing an element does not rewrite the root record, so take the newest element's version
-        // into account.
+        // Writing an element of a large collection does not change the version of its key, so also
+        // consider the version of the newest element.
         if let Some(collection) = id.and_then(|id| data.limit.size.collection_usage(id)) {
             written = written.max(collection.version);
         }

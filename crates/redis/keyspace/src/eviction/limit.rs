@@ -38,7 +38,8 @@ use crate::eviction::volume::{self, DiskSpaceShortage};
 const MARGIN: u64 = 32;
 /// The index overflows when it exceeds its limit by more than `1 / OVERFLOW` of that limit.
 const OVERFLOW: u64 = 4;
-/// Maximum time that writes wait for the initial count of a dataset that may exceed its limit.
+/// Maximum time that writes wait for the dataset's size to be measured for the first time, if it
+/// may exceed its limit.
 const FIRST_COUNT: Duration = Duration::from_secs(1);
 
 /// Whether commands that add data are allowed, delayed or rejected.
@@ -65,15 +66,16 @@ pub struct DataLimit {
     /// limits.
     index_room: AtomicU64,
     watches_volume: AtomicBool,
-    /// Whether the live records exceeded the memory for files, but not `maxmemory`, when they were
-    /// last compared.
+    /// Whether, at the last check, the live data was within `maxmemory` but exceeded the memory
+    /// available for the store's in-memory files.
     files_fill_memory: AtomicBool,
     /// The most recent search that found nothing to evict, if it still applies.
     searched: Mutex<Option<FruitlessSearch>>,
-    /// The monotonic time in microseconds, plus 1, at which the dataset exceeded its limit. Zero
-    /// while it is within the limit.
+    /// The monotonic time at which the dataset went over its limit, in microseconds. The value is
+    /// offset by 1, so that zero can mean that the dataset is within the limit.
     exceeded_since: AtomicU64,
-    /// Total microseconds that the dataset spent above its limit before the current period.
+    /// Total microseconds that the dataset has spent over its limit, excluding the time since
+    /// `exceeded_since`.
     exceeded_before: AtomicU64,
 }
 
@@ -201,8 +203,8 @@ impl DataLimit {
         }
     }
 
-    /// Returns how long the dataset has exceeded its limit, both in the current period and in
-    /// total.
+    /// Returns two durations: the time since the dataset last went over its limit (zero if it is
+    /// within the limit now), and the total time it has spent over the limit.
     pub fn time_over_limit(&self) -> (Duration, Duration) {
         let since = self.exceeded_since.load(Ordering::Relaxed);
         let now = clock::monotonic().as_micros() as u64 + 1;
@@ -211,7 +213,8 @@ impl DataLimit {
         (Duration::from_micros(current), Duration::from_micros(total))
     }
 
-    /// Resets the total time spent above the limit, except for the current period.
+    /// Resets the total time spent over the limit. If the dataset is over the limit now, the time
+    /// since it went over still counts.
     pub fn reset_exceeded_time(&self) {
         self.exceeded_before.store(0, Ordering::Relaxed);
     }
@@ -290,8 +293,8 @@ impl DataLimit {
         let mut excess = size.excess_over(allowed);
         let is_index_full = excess.records > 0;
         if evicts && data.may_have_change_stream() {
-            // Eviction cannot shrink the change stream, so keys give up at most half of the
-            // capacity to make room for it.
+            // The change stream uses capacity too, but cannot be evicted. Evict keys to make room
+            // for it, but always leave them at least half of the capacity.
             let spare = DataAmount::estimate(size.counted, records_of_keys(data))
                 .excess_over(allowed.fraction(1, 2));
             excess.records = excess.records.min(spare.records);
@@ -302,7 +305,8 @@ impl DataLimit {
             self.clear_fruitless_search();
         }
         let can_evict = evicts && self.last_search().is_none();
-        // On a volume, writes continue until the disk itself refuses them.
+        // This limit applies only to in-memory files. On a real disk, writes continue until the
+        // disk is full.
         let files_fill_memory = limit.room.is_in_memory() && excess.logged > 0;
         self.files_fill_memory.store(files_fill_memory && excess.counted == 0, Ordering::Relaxed);
         let is_refused = !can_evict && (excess.counted > 0 || files_fill_memory)
@@ -329,8 +333,8 @@ impl DataLimit {
                 WriteAdmission::Allowed
             },
         );
-        // Evict nothing during the initial count, because the sizes of large collections are still
-        // underestimated.
+        // Evict nothing until the initial scan has measured the dataset, because the sizes of large
+        // collections are underestimated until then.
         (if evicts && !is_counting { excess } else { DataAmount::default() }, limit.policy)
     }
 

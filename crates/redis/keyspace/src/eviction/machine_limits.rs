@@ -1,13 +1,13 @@
-//! The limits that the machine puts on the data, whatever `maxmemory` allows. The server derives
-//! them from its memory budget several times a second.
+//! Limits on the dataset that come from the machine's resources and apply regardless of
+//! `maxmemory`. The server recomputes them from its memory budget several times a second.
 //!
-//! The limit of the index is a number of entries rather than bytes. That number falls as soon as a
-//! key is removed, and is the same on each replica and after a restart, whereas the heap shrinks
-//! late or never.
+//! The index is limited by its number of entries rather than by its size in bytes. The entry count
+//! drops as soon as a key is removed, and is the same on every replica and after a restart. Heap
+//! usage, in contrast, drops late or not at all.
 
 /// Average memory used by one index entry, in bytes.
 pub const BYTES_PER_INDEX_ENTRY: u64 = 11;
-/// Number of index entries that one record of a large collection counts as, because the index also
+/// Each record of a large collection counts as this many index entries, because the index also
 /// stores a prefix of its key.
 pub const INDEX_ENTRIES_PER_ELEMENT: u64 = 3;
 
@@ -23,11 +23,11 @@ pub struct MachineLimits {
 /// The maximum bytes of live records, and the resource that limits them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogSizeLimit {
-    /// The volume limits the log. A cache evicts keys above this size, while any other server
-    /// accepts writes until the disk is full.
+    /// The log is limited by disk space. With eviction enabled, keys are evicted above this size.
+    /// Otherwise writes are accepted until the disk is full.
     Volume(u64),
-    /// The files of the store take memory, so this size acts like `maxmemory`: above it, a cache
-    /// evicts keys and any other server refuses commands that store something.
+    /// The store's files are kept in memory, so this size acts like `maxmemory`. Above it, keys are
+    /// evicted if eviction is enabled, and commands that add data are rejected otherwise.
     Memory(u64),
 }
 
@@ -37,7 +37,8 @@ impl MachineLimits {
         matches!(self.log, Some(LogSizeLimit::Memory(_)))
     }
 
-    /// Returns the maximum bytes of live records, if that limit applies to this kind of server.
+    /// Returns the maximum total size of live records in bytes, or `None` if no limit applies. A
+    /// disk space limit applies only if the server evicts keys.
     pub fn max_live_bytes(self, evicts: bool) -> Option<u64> {
         match self.log? {
             LogSizeLimit::Volume(bytes) => evicts.then_some(bytes),

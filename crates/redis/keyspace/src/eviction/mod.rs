@@ -82,8 +82,8 @@ pub struct Eviction {
     pub uses: AccessTracker,
     /// Number of keys evicted since startup or the last `CONFIG RESETSTAT`.
     pub evicted: AtomicU64,
-    /// Counts, for the watchdog, how often the thread has compared the data with its limits or has
-    /// checked whether its evictions are committed.
+    /// A progress counter for the watchdog. The eviction thread increments it each time it checks
+    /// the limits or polls for its evictions to commit.
     pub(crate) steps: OnceLock<Arc<AtomicU64>>,
     signal: Arc<Signal>,
 }
@@ -305,8 +305,9 @@ impl Evictor {
             let ranking = Ranking::new(&data.eviction.uses, &data.store, policy);
             let Ok(removed) = evict_victims(data, &mut self.walk, &ranking, excess) else { break };
             let EvictedKeys { batches, keys, size, collections } = removed;
-            // Some victims may be stale. Try all of them before searching again, or the pass would
-            // be counted as fruitless.
+            // Some candidates may have changed since they were selected. Try the remaining ones
+            // before searching again, or the scan would wrongly be counted as having found nothing
+            // to evict.
             if keys == 0 && !self.walk.has_victims() && !self.search(data, &ranking) {
                 break;
             }

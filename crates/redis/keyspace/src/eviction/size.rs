@@ -38,7 +38,7 @@ struct Sums {
     /// The size of each large collection, by ID. A hash table would stall writers whenever it
     /// resized.
     collections: BTreeMap<u128, CollectionUsage>,
-    /// The IDs of collections that have elements but no root record.
+    /// The IDs of collections that have elements but that no key refers to.
     rootless: BTreeSet<u128>,
 }
 
@@ -51,10 +51,9 @@ pub struct CollectionUsage {
     pub records: u64,
     /// The version of the newest element that was written.
     pub version: Sequence,
-    /// Number of keys whose root record points to this collection. There are briefly two during a
-    /// rename.
+    /// Number of keys that refer to this collection. There are briefly two during a rename.
     roots: u16,
-    /// The keyspace that contains the collection's newest root record.
+    /// The keyspace of the most recently written key that refers to this collection.
     keyspace: Option<KeyspaceNumber>,
     /// The keyspace that contains the collection's elements.
     elements: Option<KeyspaceNumber>,
@@ -119,8 +118,8 @@ impl Sums {
         self.total += *sum;
     }
 
-    /// Applies `change` to a collection, and updates the total of the keyspace that contains its
-    /// root.
+    /// Applies `change` to a collection's size accounting, and updates the total for the keyspace
+    /// that contains its key.
     fn change_collection(&mut self, id: u128, change: impl FnOnce(&mut CollectionUsage)) {
         let collection = self.collections.entry(id).or_default();
         let before = *collection;

@@ -1,5 +1,6 @@
-//! Backpressure for a cache on a nearly full volume, and for a store whose files nearly fill the
-//! memory: writers wait until compaction has freed the space of evicted and overwritten keys.
+//! Delays writers until compaction has reclaimed the space of evicted and overwritten keys. This
+//! applies to a cache whose disk is nearly full, and to a store whose in-memory files have nearly
+//! exhausted the memory.
 
 use std::time::Duration;
 

@@ -34,8 +34,8 @@ pub enum ReadSource {
 pub enum ReadClock {
     /// The expiry clock, which the store uses to remove expired keys.
     Expiry,
-    /// The running clock. Clients of a replica use it because the replica's expiry clock is held
-    /// back to wait for the primary.
+    /// The clock that follows real time. A Redis replica uses it for client reads, because its
+    /// expiry clock is held back until the primary deletes the keys.
     Running,
 }
 
@@ -52,11 +52,12 @@ pub enum KeyView {
     StagedOrMoved,
 }
 
-/// The state through which consecutive commands of one client reach the keys.
+/// Gives a client's commands access to the data, and holds the state that consecutive commands
+/// share.
 ///
-/// Only the handles see its fields. The server drives it through the methods, which follow the
-/// stages of a request: choose the replica and the view, begin a run, begin each command, and end
-/// the run.
+/// The fields are visible only to the data type handles. The server calls the methods in the order
+/// of a request's stages: it selects the replica and key view, starts executing the request, starts
+/// each command, and finishes the request.
 pub struct DataAccess<'s> {
     pub(super) data: &'s Data,
     pub(super) reader: Reader<'s>,
@@ -90,11 +91,11 @@ pub struct DataAccess<'s> {
     /// Whether the open batch may be proposed to make room for the current command. `false` once
     /// the command may have written something, because all its effects must be in one batch.
     pub(super) may_make_room: bool,
-    /// Whether the current command has written anything. Until it has, it may write the elements of
-    /// a new collection in separate batches, ahead of its other effects.
+    /// Whether the current command has written anything yet. Before its first write, a command may
+    /// commit the elements of a new collection in separate, earlier batches.
     pub(super) has_written: bool,
-    /// The minimum claim on disk space that the current command's writes declare. A script raises
-    /// it where Redis would let the script continue above `maxmemory`.
+    /// The minimum level of access to reserved disk space for the current command's writes. It is
+    /// raised for scripts that Redis would allow to continue above `maxmemory`.
     pub(super) least_claim: SpaceClaim,
     /// Whether the current command has looked up a key. Only set while eviction tracks uses of
     /// keys.
@@ -234,8 +235,10 @@ impl<'s> DataAccess<'s> {
         (self.guard.lock_as_reader(queue_id, &mut self.reader), &self.reader)
     }
 
-    /// Locks a queue and runs `work`, which may propose a batch. The store reader is suspended,
-    /// because proposing on a full disk first reclaims space, which waits for all readers.
+    /// Locks a queue and runs `work`, which may propose a batch.
+    ///
+    /// The store reader is suspended to avoid a deadlock: on a full disk, proposing a batch first
+    /// reclaims space, and reclaiming waits for all readers.
     pub fn with_queue_for_proposal<R>(
         &mut self,
         queue_id: QueueId,
@@ -266,8 +269,8 @@ impl<'s> DataAccess<'s> {
         self.guard.release();
     }
 
-    /// Records the request's rollback point and its claim on disk space. Must be called before
-    /// adding anything to a queue's open batch.
+    /// Records the request's rollback point and how much reserved disk space it may use. Must be
+    /// called before adding anything to a queue's open batch.
     #[inline]
     pub(super) fn begin_write(&mut self, queue_id: QueueId, claim: SpaceClaim) {
         if self.first_write.is_none() {
@@ -300,14 +303,14 @@ impl<'s> DataAccess<'s> {
     }
 }
 
-/// The replica that a request reads, set aside while blocked commands run in the middle of it.
+/// The saved read state of a request that is paused while blocked commands run.
 #[must_use = "the request must be resumed"]
 pub struct SuspendedRequest {
     source: ReadSource,
     records_lock: Option<RecordsLock>,
 }
 
-/// The operations with which the server runs a request.
+/// Methods that the server calls to execute a request.
 impl<'s> DataAccess<'s> {
     /// Chooses where the current request looks up its keys while all data is being replaced.
     #[inline(always)]
@@ -328,8 +331,9 @@ impl<'s> DataAccess<'s> {
         self.records_lock = lock;
     }
 
-    /// Begins a run of a request on its worker, at the current time. `tally` has what earlier runs
-    /// have counted. A write must have locked its queue already.
+    /// Starts executing a request on its worker thread, at the current time. If the request was
+    /// restarted, `tally` holds the events that earlier executions already counted. A write request
+    /// must already have locked its queue.
     #[inline(always)]
     pub fn begin_run(&mut self, database: Database, tally: RequestEventTally) {
         self.reader.refresh_time();
@@ -337,8 +341,8 @@ impl<'s> DataAccess<'s> {
         self.tally = tally;
     }
 
-    /// Begins a run on a thread that serves no other client. Its writes go to `private` instead of
-    /// the shared queue with the same id, and it reads from `snapshot` if there is one.
+    /// Starts executing a request on a dedicated thread. Its writes go to the queue `private`
+    /// instead of the shared queue with the same ID, and it reads from `snapshot` if one is given.
     pub fn begin_detached_run(
         &mut self,
         private: &'s WriteQueue,
@@ -361,23 +365,25 @@ impl<'s> DataAccess<'s> {
         self.attempt.begin();
     }
 
-    /// Begins a script or a transaction that long work may move off its worker. Returns the value
-    /// to pass to [`end_movable_unit`](Self::end_movable_unit).
+    /// Starts a script or transaction that can be moved off its worker thread if it turns out to be
+    /// slow. Pass the returned value to [`end_movable_unit`](Self::end_movable_unit).
     #[inline(always)]
     pub fn begin_movable_unit(&mut self) -> ExecutionThread {
         std::mem::replace(&mut self.thread, ExecutionThread::WorkerInMovableUnit)
     }
 
-    /// Ends the unit for which [`begin_movable_unit`](Self::begin_movable_unit) has returned
-    /// `outer`.
+    /// Finishes a script or transaction. `outer` is the value returned by
+    /// [`begin_movable_unit`](Self::begin_movable_unit).
     #[inline(always)]
     pub fn end_movable_unit(&mut self, outer: ExecutionThread) {
         self.thread = outer;
     }
 
-    /// Sets the current request aside so that blocked commands can run. They write to the locked
-    /// queue, so they must see its uncommitted effects even if the request reads a follower of
-    /// another shard.
+    /// Pauses the current request so that blocked commands can run.
+    ///
+    /// The blocked commands write to the locked queue and must see its uncommitted writes. They
+    /// cannot share the paused request's read state, because that request may be reading from a
+    /// follower of another shard.
     pub fn suspend_request(&mut self) -> SuspendedRequest {
         SuspendedRequest {
             source: std::mem::replace(&mut self.source, ReadSource::Single),
@@ -391,7 +397,8 @@ impl<'s> DataAccess<'s> {
         self.records_lock = request.records_lock;
     }
 
-    /// Gives the following writes at least this claim on the reserve of a full disk.
+    /// Allows subsequent writes to use at least as much of the reserved disk space as `claim`
+    /// permits.
     #[inline(always)]
     pub fn claim_at_least(&mut self, claim: SpaceClaim) {
         self.least_claim = claim;
@@ -403,8 +410,8 @@ impl<'s> DataAccess<'s> {
         self.reader.interrupted(work)
     }
 
-    /// Counts an event for the statistics. Returns `false` if an earlier run of the request
-    /// recorded it.
+    /// Counts an event for the statistics. Returns `false` if the request already counted it before
+    /// being restarted.
     #[inline(always)]
     pub fn is_new_event(&mut self) -> bool {
         self.tally.count_and_check_new()
@@ -420,7 +427,7 @@ impl<'s> DataAccess<'s> {
         true
     }
 
-    /// Releases the memory that the current command was charged, and measures from zero again.
+    /// Releases the memory charged to the current command and resets its memory meter.
     #[inline(always)]
     pub fn restart_memory(&mut self) {
         self.memory.restart();
@@ -438,14 +445,15 @@ impl<'s> DataAccess<'s> {
         self.opened.take().unwrap_or_default()
     }
 
-    /// Lets a test that calls handles directly propose the open batch, as a single command may.
+    /// Allows the open batch to be proposed when it is full, as for a command outside a
+    /// transaction. Used by tests that call the handles directly.
     #[cfg(any(test, feature = "simulation"))]
     pub fn allow_making_room(&mut self) {
         self.may_make_room = true;
     }
 }
 
-/// Read-only views of the current request.
+/// Accessors for the state of the current request.
 impl<'s> DataAccess<'s> {
     /// Returns the data of the whole server.
     #[inline(always)]
@@ -489,7 +497,8 @@ impl<'s> DataAccess<'s> {
         self.source
     }
 
-    /// Returns whether the request keeps a follower from applying entries.
+    /// Returns whether the request holds the lock that stops this follower from applying log
+    /// entries.
     #[inline(always)]
     pub fn holds_records_lock(&self) -> bool {
         self.records_lock.is_some()
@@ -507,7 +516,8 @@ impl<'s> DataAccess<'s> {
         &self.attempt
     }
 
-    /// Returns the events that the runs of this request have counted.
+    /// Returns the statistics events counted for this request so far, including before any
+    /// restarts.
     #[inline(always)]
     pub fn tally(&self) -> RequestEventTally {
         self.tally
@@ -519,7 +529,7 @@ impl<'s> DataAccess<'s> {
         self.element_reads
     }
 
-    /// Returns the number of bytes that the current command was charged.
+    /// Returns the memory charged to the current command, in bytes.
     #[inline(always)]
     pub fn memory_taken(&self) -> usize {
         self.memory.charged_bytes()

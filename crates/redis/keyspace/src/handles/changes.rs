@@ -62,8 +62,8 @@ pub struct DescribedChange(Result<Option<(ChangeExtent, EncodedCommands)>, Comma
 #[derive(Debug)]
 pub struct OpenChange {
     reach: ChangeExtent,
-    /// Number of notes in the open batch before this change's first write, or `None` if it has not
-    /// written yet.
+    /// Number of `BatchNote`s in the open batch before this change's first write, or `None` if it
+    /// has not written yet.
     first_note: Option<usize>,
     /// Whether the change removed its key, so that `DEL` is sent instead of its commands.
     is_removal: bool,
@@ -138,8 +138,8 @@ impl DescribedChange {
         value: &Value,
         describe: impl FnOnce(&mut ChangeDescription<'_>),
     ) -> DescribedChange {
-        // Send a small hash whole. The replica's copy may still contain expired fields, and their
-        // `HDEL` would name the old key.
+        // Replicate a small hash as a whole value. The replica's copy may still contain expired
+        // fields, and the `HDEL` that removes them would be sent for the old key.
         match value.tag == ValueType::Hash.tag() {
             true => DescribedChange::UNDESCRIBED,
             false => DescribedChange::of(cx, ChangeExtent::Keys, from, describe),
@@ -213,8 +213,9 @@ fn begin_write(cx: &mut Context<'_, '_>) -> Option<ChangeExtent> {
     Some(change.reach)
 }
 
-/// Describes a write to `key` unless the open change covers it. Called before the record is staged,
-/// if descriptions are [wanted](descriptions_enabled).
+/// Generates the replication commands for a write to `key`, unless the change in progress already
+/// covers it. If [such commands are needed](descriptions_enabled), this is called before the record
+/// is added to the batch.
 pub(super) fn describe_record_write(cx: &mut Context<'_, '_>, key: &[u8], effect: Effect<'_>) {
     let removal = || Some(EncodedCommands::from_command(&cmd("DEL").arg(key)));
     let commands = match (begin_write(cx), effect) {
@@ -235,8 +236,9 @@ pub(super) fn describe_record_write(cx: &mut Context<'_, '_>, key: &[u8], effect
     cx.queue().attach_replication_commands(keyspace, commands);
 }
 
-/// Describes an update to the large collection at `key` unless the open change covers it. Called
-/// after its elements have changed, if descriptions are [wanted](descriptions_enabled).
+/// Generates the replication commands for an update to the large collection at `key`, unless the
+/// change in progress already covers it. If [such commands are needed](descriptions_enabled), this
+/// is called after the elements have changed.
 pub(super) fn describe_element_write(cx: &mut Context<'_, '_>, key: &[u8]) {
     if begin_write(cx).is_none() {
         let root = cx.find(key, Value::from_entry).ok().flatten();

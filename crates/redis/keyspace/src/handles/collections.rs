@@ -51,11 +51,11 @@ pub enum FoundCollection<R> {
     Large(CollectionRoot),
 }
 
-/// Classifies a key's record as a small collection, the root of a large one, or a value of another
-/// type.
+/// What a key's record holds: a small collection, the metadata of a large one, or a value of
+/// another type.
 enum Content<R> {
     Small(R),
-    /// The root of a large collection, or `None` if the root is malformed.
+    /// The metadata of a large collection, or `None` if it is malformed.
     Root(Option<CollectionRoot>),
     OtherType,
 }

@@ -83,8 +83,8 @@ impl Collections<'_, '_, '_> {
         Ok(take(&all))
     }
 
-    /// Like `Context::open_for_read`, but passes `take` the packed value instead of the root if
-    /// Redis might use a compact encoding for it.
+    /// Like `Context::read`, but if Redis might use a compact encoding for a large collection,
+    /// passes `take` the whole collection instead of just its metadata.
     pub(super) fn read_compact<R>(
         &mut self,
         key: &[u8],
@@ -121,8 +121,8 @@ impl Collections<'_, '_, '_> {
         Ok(bytes <= MAX_SAVING * MAX_LISTPACK)
     }
 
-    /// Returns the compact encoding state that the root must record after `difference` is applied,
-    /// and assigns an insertion order to the new elements.
+    /// Computes the collection's compact encoding state after `difference` is applied, and assigns
+    /// an insertion order to the new elements.
     pub(super) fn compact_state_after<C: NamedCollection>(
         &mut self,
         root: CollectionRoot,

@@ -89,11 +89,11 @@ pub enum Visibility {
     Uncommitted,
 }
 
-/// Whether the root of a large collection may have changed since it was read.
+/// Whether a large collection's metadata record may have changed since it was read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RootFreshness {
     Current,
-    /// The root may have changed and must be read again.
+    /// The collection's metadata record may have changed and must be read again.
     Outdated,
 }
 
@@ -104,9 +104,11 @@ pub type Handler = fn(&mut Context<'_, '_>, Args<'_>, &mut Reply<'_>) -> Command
 /// Long-running work that runs on another thread and writes the command's reply.
 pub type Job = Box<dyn FnOnce(&Data, &mut Reply<'_>) -> CommandResult + Send>;
 
-/// The work that a command leaves unfinished when its handler returns. Its connection waits for it.
+/// Work that is still outstanding when a command's handler returns. The client's connection waits
+/// until it completes.
 ///
-/// `J` is the type of a job. The server has its own, whose jobs can reach more than the data.
+/// `J` is the job type. The server uses its own job type, which can access server state as well as
+/// the data.
 pub enum DeferredWork<J = Job> {
     /// A job has to run on another thread, and writes the reply.
     Job(J),
@@ -119,7 +121,7 @@ pub enum DeferredWork<J = Job> {
 }
 
 impl<J> DeferredWork<J> {
-    /// Converts the job, if the deferred work is one.
+    /// Applies `convert` to the job in a `Job` variant, leaving other variants unchanged.
     #[cold]
     pub fn map_job<T>(self, convert: impl FnOnce(J) -> T) -> DeferredWork<T> {
         match self {
@@ -312,8 +314,8 @@ impl<'c, 's> Context<'c, 's> {
         {
             return Err(NEEDS_ALL_SHARDS);
         }
-        // A lease may have lapsed since the command was routed. The scope then lacks that shard,
-        // and the command would silently miss its keys.
+        // This node's leader lease on a shard may have expired since the command was routed. The
+        // scope would then exclude that shard, and the command would silently miss its keys.
         let covers_led_shards = flags.limited_scope().is_none()
             && *self.caller.reads == ReadFrom::Leader
             && !self.caller.sender.is_trusted()
@@ -458,8 +460,9 @@ impl<'c, 's> Context<'c, 's> {
         Ok(root)
     }
 
-    /// Returns whether an earlier request in this turn has already locked the queue, and `key` has
-    /// no uncommitted write. If so, its committed value cannot change until the queue is released.
+    /// Returns whether the queue is still locked from an earlier request of this connection, and
+    /// `key` has no uncommitted write. If so, the key's committed value cannot change until the
+    /// queue is unlocked.
     fn was_locked_and_unchanged(&mut self, key: &[u8]) -> bool {
         let queue_id = self.call.queue_id;
         let keyspace = self.access.keyspace.number();

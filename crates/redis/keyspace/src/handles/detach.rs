@@ -17,13 +17,15 @@ use super::open_string::stage_string;
 use super::split::WriteReason;
 use crate::error::CommandError;
 
-/// A value smaller than an extent is detached on only one in this many copies. A root costs index
-/// memory and a second disk read, so only frequently copied keys should get one.
+/// When a medium-sized value is copied, it is moved into separate records only once in this many
+/// times. Separate records cost index memory and an extra disk read, so they pay off only for
+/// frequently copied keys.
 const COPIES_PER_DETACHMENT: u32 = 32;
 
 impl Collections<'_, '_, '_> {
-    /// Moves a long value into element records if that is worthwhile. Returns the record that the
-    /// caller must write to `key` next: either a new root or `value` itself.
+    /// Moves a long value into separate element records if that is worthwhile. Returns what the
+    /// caller must write to `key` next: either a small record that points to the elements, or
+    /// `value` itself.
     pub(super) fn move_to_element_records(
         &mut self,
         key: &[u8],
@@ -53,7 +55,8 @@ impl Collections<'_, '_, '_> {
     }
 
     fn detach_string(&mut self, key: &[u8], bytes: &[u8]) -> Result<Option<Value>, CommandError> {
-        // Allow for three more records: the root, the owner record and the removal of the old key.
+        // Allow for three more records: the new key, a back-reference from the elements to that
+        // key, and the removal of the old key.
         let records = bytes.len().div_ceil(EXTENT) + 3;
         let keys = 3 * MAX_KEY_LENGTH;
         let fits = self.cx.limits().has_room_for_elements(records, bytes.len() + keys)?;

@@ -137,7 +137,8 @@ impl Selections<'_, '_, '_> {
             bytes += Elements::open_all_parts(self.cx, id)
                 .estimate_block_bytes(part[0].place.0, changed)?;
         }
-        // Allow for the root and the owner record as well, both of which contain the key.
+        // Also allow for the collection's two metadata records (root and owner), both of which
+        // contain the key.
         Ok(changes == 0
             || self.cx.limits().has_room_for_elements(changes + 2, bytes + 2 * key.len())?)
     }

@@ -38,8 +38,9 @@ const NOT_LOADABLE: CommandError = CommandError::limit(
      or give the server more memory",
 );
 
-/// Refuses a client's document with `length` bytes of text if this server could not load it again.
-/// A document can grow by small changes, but RDB files and backups contain it as one value.
+/// Rejects a client's JSON document of `length` bytes if it would be too large to load again. A
+/// document can grow through many small changes, but RDB files and backups store it as a single
+/// value.
 pub(super) fn check_loadable(cx: &Context<'_, '_>, length: usize) -> CommandResult {
     let fits = length as u64 <= Json::longest_loadable(cx.data().memory.input_limit());
     if fits || cx.caller.sender.is_trusted() { Ok(()) } else { Err(NOT_LOADABLE) }
@@ -271,8 +272,8 @@ impl Writer<'_, '_, '_> {
         }
         let change = match open.description.commands.take() {
             Some(commands) => DescribedChange::partial_update(self.cx, self.key, |it| {
-                // The root is rewritten even if no value changed, so emit a harmless command to
-                // describe that write.
+                // The document's metadata is rewritten even if no value changed. Every write needs
+                // a replication command, so emit a harmless one.
                 if commands.is_empty() {
                     it.set_deadline(self.expires_at);
                 }
@@ -295,7 +296,8 @@ impl Writer<'_, '_, '_> {
         })
     }
 
-    /// Returns whether the changed nodes, the root and the owner record fit into one batch.
+    /// Returns whether the changed nodes and the document's two metadata records fit into one
+    /// batch.
     fn has_room(&mut self, nodes: &LoadedJsonNodes) -> Result<bool, CommandError> {
         let (count, bytes) = nodes.changed_count_and_bytes();
         self.cx.work_budget().expect_bytes(bytes)?;

@@ -41,7 +41,7 @@ use crate::Context;
 use crate::blocks::{self, BlockReadError, Blocks, CommittedElements};
 use crate::error::CommandError;
 
-/// The root of a large collection.
+/// The metadata stored under a large collection's key. The elements are stored in separate records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CollectionRoot {
     pub value_type: ValueType,
@@ -54,7 +54,8 @@ pub struct CollectionRoot {
 }
 
 impl CollectionRoot {
-    /// Decodes a root record. Returns `None` if it is malformed or was written by a later release.
+    /// Decodes a large collection's metadata record. Returns `None` if it is malformed or was
+    /// written by a later release.
     pub fn read(
         value_type: ValueType,
         bytes: &[u8],
@@ -134,9 +135,9 @@ impl<'e, 'c, 's> Elements<'e, 'c, 's> {
 
 impl<'s> Elements<'_, '_, 's> {
     fn stored(&mut self) -> CommittedElements<'s> {
-        // Only read-only commands may leave the worker because of a long record. Range scans read
-        // ahead, so a writer could get that error after its first write, when it is too late to
-        // move.
+        // Only read-only commands may be moved to another thread when they hit a long record.
+        // Because range scans read ahead, a write command could hit one after its first write, when
+        // it can no longer be restarted.
         let may_move = !self.cx.spec.may_write() && self.cx.work_budget().can_be_offloaded();
         let longest = if may_move { LARGE_VALUE_BYTES } else { usize::MAX };
         let snapshot = self.cx.access.snapshot.clone();
@@ -236,15 +237,14 @@ impl<'s> Elements<'_, '_, 's> {
         Ok(self.main_part_len()? == 0 && self.expiring_len()? == 0)
     }
 
-    /// Returns the collection's summary: the length of its main part and, if cached, its first and
-    /// last positions.
+    /// Returns the collection's summary: its number of non-expiring elements and, if cached, its
+    /// first and last positions.
     pub fn summary(&mut self) -> Result<CollectionSummary, CommandError> {
         let (summary, batch) = self.read_summary(|summary| *summary)?;
         Ok(CollectionSummary { batch, ..summary })
     }
 
-    /// Returns the number of elements in the main part, which excludes hash fields that have
-    /// deadlines.
+    /// Returns the number of elements, not counting hash fields that have an expiration time.
     pub fn main_part_len(&mut self) -> Result<u64, CommandError> {
         Ok(self.read_summary(|summary| summary.count)?.0)
     }
@@ -376,12 +376,12 @@ impl<'s> Elements<'_, '_, 's> {
         Ok(found)
     }
 
-    /// Iterates over the collection's main parts, visiting each element exactly once.
+    /// Returns a cursor that visits each element of the collection exactly once.
     pub fn walk_all(&self) -> ElementCursor {
         ElementCursor::new(self.id.key_range(self.parts), ListEnd::Left)
     }
 
-    /// Returns copies of all elements in the collection's main parts.
+    /// Returns copies of all elements of the collection.
     pub fn read_all(&mut self) -> Result<Vec<Element>, CommandError> {
         let length = self.len()?;
         self.cx.work_budget().expect_elements(length)?;

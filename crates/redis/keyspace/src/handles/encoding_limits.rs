@@ -42,14 +42,15 @@ impl Listpack {
     }
 }
 
-/// Returns whether all encoding limits have their default values, which a value's stored encoding
-/// assumes.
+/// Returns whether all encoding limits have their default values. The encoding stored with each
+/// value was computed from these defaults.
 pub(super) fn are_default(config: &Config) -> bool {
     Limits::of(config) == *DEFAULTS
 }
 
-/// Returns whether raised limits would make Redis preserve insertion order in larger collections
-/// than by default. A single record can preserve that order, but blocks cannot.
+/// Returns whether the configured limits make Redis preserve insertion order in larger collections
+/// than it does by default. Such collections keep their order here only while they are stored as a
+/// single record.
 pub(super) fn extends_insertion_order(config: &Config, value_type: ValueType) -> bool {
     let limits = Limits::of(config);
     let default = &*DEFAULTS;

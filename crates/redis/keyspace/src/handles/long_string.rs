@@ -104,9 +104,9 @@ impl LongString {
         elements(cx, self.id).read(key, read)?.transpose()
     }
 
-    /// Calls `take` with each chunk and its byte offset, in order, until it returns a result.
-    /// Visits the chunks in the storage units that overlap `bytes`. Bytes not covered by any chunk
-    /// are zero.
+    /// Calls `take` with each chunk and its byte offset, in order, until it returns a result. The
+    /// search covers the range `bytes`, rounded outwards to storage unit boundaries. Bytes not
+    /// covered by any chunk are zero.
     pub fn search<R>(
         self,
         cx: &mut Context<'_, '_>,

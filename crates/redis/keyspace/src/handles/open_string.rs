@@ -31,9 +31,9 @@ use crate::random::random;
 /// Maximum length in bytes to which one update can grow a short or missing string without splitting
 /// it into chunks.
 const LONGEST_CREATED: usize = 64 << 10;
-/// Maximum length in bytes of a string that an in-place write splits directly into small units.
-/// With large extents, further writes would soon split them all, rewriting the string a second
-/// time.
+/// Strings up to this many bytes are split directly into small chunks on their first in-place
+/// write. If they were split into large chunks, further writes would soon split those again and
+/// rewrite the string a second time.
 const LONGEST_IN_UNITS: usize = 1 << 20;
 /// Maximum number of chunks that a command writes on its worker.
 const CHUNKS_ON_WORKER: usize = 1024;
@@ -247,14 +247,15 @@ impl StringEditor {
         // A string that was written before the store joined a cluster may exceed the limit. It can
         // still change, but not grow.
         let keeps_length = cx.data().cluster.is_some() && Some(length) <= self.stored_length;
-        // Only the changed chunks need room in the batch, so pass the full length only when it
-        // should be rejected.
+        // Only the changed chunks need room in the batch. Pass the full length only if the string
+        // is too long, so that the check produces the length error.
         cx.limits().check(key, if length > longest && !keeps_length { length } else { 0 })?;
         cx.work_budget().expect_bytes(bytes)?;
         if count > CHUNKS_ON_WORKER {
             cx.work_budget().expect_long_work()?;
         }
-        // Allow for two more records: the root and the owner record.
+        // Allow for the string's two metadata records (root and owner), both of which contain the
+        // key.
         cx.limits().has_room_for_elements(count + 2, bytes + 2 * key.len())
     }
 
@@ -276,8 +277,8 @@ impl StringEditor {
     }
 }
 
-/// Adds the chunks of a new string to the open batch. Returns the root, which the caller must
-/// write.
+/// Adds the chunks of a new string to the open batch. Returns the metadata record that the caller
+/// must write under the string's key.
 pub(super) fn stage_string<'a>(
     cx: &mut Context<'_, '_>,
     key: &[u8],

@@ -232,8 +232,9 @@ impl Context<'_, '_> {
                         })
                     }),
                     Some(snapshot) => {
-                        // Also read the part from the live store, which remembers that it has
-                        // verified the record, so that the next command can stay on its worker.
+                        // Repeat the read on the live store, which remembers that it has verified
+                        // this record. The next command can then read it without moving to a
+                        // background thread.
                         part.map(|part| reader.read_part(key, part, |_, _| ()));
                         snapshot.read_entry(keyspace, key, |it| take(it, it.value.len()))
                     }
@@ -276,8 +277,9 @@ impl Context<'_, '_> {
         keys.into_iter().try_for_each(|key| self.find_value_prefix(key, |_, _| ()).map(drop))
     }
 
-    /// Returns a copy of the record stored at `key`, whatever its type. For a large collection this
-    /// is only the root, which may be moved to another key but not duplicated. See also
+    /// Returns a copy of the record stored at `key`, whatever its type. For a large collection,
+    /// this is only the metadata that points to its elements, which may be moved to another key but
+    /// must not be duplicated. See also
     /// [`whole_value`](crate::handles::collections::Collections::whole_value).
     pub(super) fn stored_value(&mut self, key: &[u8]) -> Result<Option<Value>, CommandError> {
         self.with_memory_meter(|cx, memory| cx.read(key, |entry| copy(entry, memory)))?.transpose()

@@ -1,17 +1,19 @@
-//! Chooses how to remove a large part of a large collection when disk space is short.
+//! Chooses how to remove many elements from a large collection when disk space is low.
 //!
-//! A command can write a tombstone for each record that it removes. Or it can write the remainder
-//! as a new collection, and leave the old one to the [sweep](crate::sweep), which works in small
-//! steps. Either way, the write must fit on the disk before any space is freed. Tombstones take
-//! about a tenth of the removed bytes, so `XTRIM key MAXLEN 0` of a stream that has filled its
-//! volume is only possible in the second way, and `LTRIM key 0 999999` of a slightly longer list
-//! only in the first.
+//! There are two strategies. A command can write a tombstone for each removed record, which takes
+//! about a tenth of the removed bytes. Alternatively, it can write the remaining elements as a new
+//! collection and let the background [sweep](crate::sweep) delete the old one in small steps.
+//!
+//! Either write must fit on the disk before any space is freed, so both strategies are needed. If a
+//! stream has filled the disk, `XTRIM key MAXLEN 0` works only by rewriting. If a list has just
+//! over a million items, `LTRIM key 0 999999` works only with tombstones.
 
 use aryavarth_types::blocks;
 
 use crate::Data;
 
-/// Number of removed elements from which the remainder may be written instead of tombstones.
+/// Minimum number of removed elements for which rewriting the rest of the collection is considered
+/// as an alternative to tombstones.
 pub(super) const MANY_REMOVALS: usize = 1000;
 /// Approximate size of an element's tombstone in bytes, which is also the overhead of any element
 /// record.

@@ -63,7 +63,8 @@ fn unpack(
     let unpacked = match sealed::decode_restore_payload(payload) {
         None => decode(cx, payload, charge)?,
         Some(Err(_)) => return Err(CommandError::from_reason(DumpError::VersionOrChecksum)),
-        // A root record must be rejected, because the payload does not contain its elements.
+        // Reject a payload that holds only a large collection's metadata, because the elements it
+        // points to are not included.
         Some(Ok((tag, bytes))) => types::validate_stored(tag, bytes).ok().map(|bytes| (tag, bytes)),
     };
     unpacked.ok_or_else(|| CommandError::from_reason(DumpError::Format))

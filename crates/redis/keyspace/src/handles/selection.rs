@@ -330,8 +330,8 @@ impl Selections<'_, '_, '_> {
         self.save_difference::<C>(key, root, difference, event)
     }
 
-    /// Returns whether disk space is low and rewriting the remaining elements takes less of it than
-    /// writing the many removals in `difference`.
+    /// Returns whether to rewrite the remaining elements instead of writing tombstones for the
+    /// removals in `difference`. This is done if disk space is low and the rewrite is smaller.
     fn should_rewrite_remainder<C: NamedCollection>(
         &mut self,
         OriginalElements { root, elements }: &OriginalElements,
@@ -365,7 +365,8 @@ impl Selections<'_, '_, '_> {
             && self.has_room_for_difference(key, root.id, difference)?)
     }
 
-    /// Writes the changed elements, updates the root record if necessary, and publishes `event`.
+    /// Writes the changed elements, updates the collection's metadata if necessary, and publishes
+    /// `event`.
     fn save_difference<C: NamedCollection>(
         &mut self,
         key: &[u8],

@@ -53,11 +53,11 @@ pub(super) enum WriteReason {
     Change,
 }
 
-/// Stages records in the open batch, and proposes that batch whenever it is large, provided that
-/// the command may write elements ahead of their root.
+/// Adds a new collection's records to the open batch. If the elements may be committed before the
+/// collection's key is written, the batch is proposed whenever it grows large.
 struct WriteAheadSink<'h, 'c, 's> {
     cx: &'h mut Context<'c, 's>,
-    /// Estimated size of the elements that were admitted so far.
+    /// Estimated size of the elements accepted so far, in bytes.
     bytes: usize,
 }
 
@@ -87,7 +87,7 @@ impl RecordSink for WriteAheadSink<'_, '_, '_> {
 struct SingleBatchSink<'h, 'c, 's> {
     cx: &'h mut Context<'c, 's>,
     records: WriteBatch,
-    /// Estimated size of the elements that were admitted so far.
+    /// Estimated size of the elements accepted so far, in bytes.
     bytes: u64,
     /// Number of bytes that must remain free for the other writes of the command.
     other: u64,
@@ -155,8 +155,8 @@ impl Collections<'_, '_, '_> {
         }
     }
 
-    /// Writes the elements of a value of `length` bytes. Returns the root, which the caller must
-    /// write next, or `None` if the value must remain one record.
+    /// Writes a value of `length` bytes as separate elements. Returns the metadata record that the
+    /// caller must write under the key next, or `None` if the value must remain a single record.
     pub(in crate::handles) fn split_value(
         &mut self,
         key: &[u8],
@@ -171,7 +171,8 @@ impl Collections<'_, '_, '_> {
         let id = CollectionId::new(Slot::for_key(key), random());
         self.cx.limits().check(key, id.encode_plain_root().len())?;
         self.cx.charge_write(length)?;
-        // Allow for two more records: the root and the owner record.
+        // Allow for the value's two metadata records (root and owner), both of which contain the
+        // key.
         let other = left + 2 * (key.len() as u64 + ELEMENT_OVERHEAD);
         let root = match self.may_write_ahead() {
             true => write_collection(id, scatter, &mut WriteAheadSink { cx: self.cx, bytes: 0 })?,
@@ -221,14 +222,14 @@ impl Collections<'_, '_, '_> {
         root
     }
 
-    /// Returns whether the elements of a new collection may be written in earlier batches than its
-    /// root.
+    /// Returns whether a new collection's elements may be committed in earlier batches than the
+    /// write to its key.
     fn may_write_ahead(&self) -> bool {
         self.cx.mode == CommandMode::Single && !self.cx.access.has_written
     }
 
-    /// Stages records of a collection whose root has not been written yet, proposing the open batch
-    /// whenever it grows large.
+    /// Adds element records to the open batch before the collection's key has been written,
+    /// proposing the batch whenever it grows large.
     pub(in crate::handles) fn stage_before_root(
         &mut self,
         write: impl FnOnce(&mut Emit<'_>),

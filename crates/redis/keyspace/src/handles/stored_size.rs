@@ -19,7 +19,8 @@ pub fn stored_size(
     let found = cx.read(key, |entry| {
         let bytes =
             footprint::key_footprint(key, entry.tag, MeasuredValue::from_bytes(entry.value));
-        // The footprint of a module value's root already includes its chunks.
+        // For a module value, the size computed from the key's own record already includes its
+        // chunks.
         (
             bytes + footprint::deadline_footprint(entry.expires_at),
             is_root(entry.tag) && !types::is_module(entry.tag),
@@ -33,8 +34,7 @@ pub fn stored_size(
 /// Estimates the size of the elements of a large collection from the first `samples` of them. If
 /// `samples` is 0, adds up all elements.
 fn elements_size(cx: &mut Context<'_, '_>, key: &[u8], samples: u64) -> Result<u64, CommandError> {
-    // Read the root again after locking, because the key may have changed before its queue was
-    // locked.
+    // Read the key again after locking its queue, because it may have changed in between.
     cx.lock_collection(key)?;
     let root = cx.look_up(key, Value::from_entry)?.filter(|value| is_root(value.tag));
     let Some((value_type, id)) = root.and_then(|root| {

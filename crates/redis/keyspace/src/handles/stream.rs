@@ -218,7 +218,8 @@ impl<'c, 's> StreamHandle<'_, 'c, 's> {
             stream.max_deleted_id = max_deleted_id;
         }
         if let Some(id) = found.id() {
-            // Invalidate the cached first IDs, because new entries may now precede them.
+            // Invalidate the cached IDs of the start of the stream, because new entries may now
+            // have lower IDs.
             Elements::open_stream(self.cx, id)
                 .update_summary(|it| (it.first_piece, it.first_block) = (None, None))?;
         }
@@ -260,7 +261,8 @@ impl<'c, 's> StreamHandle<'_, 'c, 's> {
     }
 }
 
-/// Returns the ID for a new entry, and loads the last piece, to which the entry may be appended.
+/// Returns the ID for a new entry, and loads the stream's last record of entries so that the new
+/// one can be appended to it.
 fn next_id(
     cx: &mut Context<'_, '_>,
     found: &mut OpenStream,

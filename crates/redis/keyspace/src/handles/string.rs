@@ -42,8 +42,8 @@ pub enum StringReplyOutcome {
 /// The result of the initial lookup when replying with a string.
 enum Record {
     Shown(StringReplyOutcome),
-    /// A chunked string with its collection ID and deadline. The ID is `None` if the root is
-    /// malformed.
+    /// A string stored in chunks, with its collection ID and expiration time. The ID is `None` if
+    /// the string's metadata is malformed.
     Chunks(Option<CollectionId>, Option<UnixMillis>),
     /// A string of the given length, which is long enough that it should be copied off the worker
     /// thread.

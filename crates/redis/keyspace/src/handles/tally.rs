@@ -1,8 +1,8 @@
 //! Prevents a restarted request from being counted more than once in statistics and logs.
 
-/// Counts the events of a request, such as key lookups and the commands and errors of a script or
-/// transaction. A restarted request repeats the events of its earlier runs, so that many are
-/// skipped.
+/// Prevents a restarted request from recording its events twice. Events include key lookups, and
+/// the commands and errors of a script or transaction. If `n` events were recorded before the
+/// restart, the first `n` after it are skipped.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RequestEventTally {
     events: u32,
@@ -10,8 +10,8 @@ pub struct RequestEventTally {
 }
 
 impl RequestEventTally {
-    /// Counts an event, and returns whether it should be recorded because no earlier run has done
-    /// so.
+    /// Counts an event. Returns `true` if it should be recorded, or `false` if it was already
+    /// recorded before the request was restarted.
     #[inline]
     pub fn count_and_check_new(&mut self) -> bool {
         self.events = self.events.wrapping_add(1);

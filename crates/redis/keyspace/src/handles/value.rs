@@ -119,7 +119,7 @@ impl<'h, 'c, 's, T: DataType> ModuleValueHandle<'h, 'c, 's, T> {
         event: &'static str,
         describe: impl FnOnce() -> Vec<Command>,
     ) -> CommandResult {
-        // A replica without the module would ignore its commands, so they are only sent if the
+        // A replica that lacks the module would ignore module commands. Send them only if this
         // server can recognize them in the replication stream.
         if !self.cx.spec.has(Properties::REPLICATES_AS_MODULE) {
             return self.save(state, event);
@@ -204,7 +204,8 @@ impl<T: DataType> ModuleBody for ModuleValueHandle<'_, '_, '_, T> {
     }
 }
 
-/// Returns a copy of the record at `key`. If it is the root of a large value, that value is locked.
+/// Returns a copy of the record at `key`. If the value is stored in several records, this also
+/// locks the value.
 pub(super) fn find(
     cx: &mut Context<'_, '_>,
     key: &[u8],
@@ -242,7 +243,7 @@ fn load_chunk(
     Ok(Chunk::from_stored(bytes, patch.unwrap_or(Some(ChunkPatch::EMPTY)).ok_or(MALFORMED)?))
 }
 
-/// Returns whether a root, its owner record and the given chunks fit into one batch.
+/// Returns whether the given chunks and the value's two metadata records fit into one batch.
 fn has_room<'a>(
     cx: &mut Context<'_, '_>,
     key: &[u8],

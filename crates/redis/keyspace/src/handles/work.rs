@@ -203,8 +203,9 @@ impl WorkBudget<'_, '_, '_> {
             && !self.cx.caller.sender.is_trusted()
     }
 
-    /// Returns whether the command can move to another thread on its own. A transaction moves only
-    /// as a whole, and a command can block on keys only while it holds their queue.
+    /// Returns whether this individual command can be moved to another thread. It cannot if it is
+    /// part of a transaction, which moves only as a whole, or if it may block, which requires
+    /// holding the write queue lock.
     pub fn is_movable(&self) -> bool {
         self.cx.mode == CommandMode::Single
             && !(self.cx.spec.waits_for_keys() && self.cx.access.element_reads.may_wait)
@@ -250,15 +251,16 @@ impl WorkBudget<'_, '_, '_> {
         self.begin_write();
     }
 
-    /// Records a rollback point and the command's claim on disk space. Must precede any addition to
-    /// the open batch, even of elements that belong to no key yet.
+    /// Records a rollback point and how much reserved disk space the command may use. Must be
+    /// called before adding anything to the open batch, even elements that no key refers to yet.
     #[inline]
     pub(crate) fn begin_write(&mut self) {
         self.cx.access.begin_write(self.cx.call.queue_id, self.cx.spec.disk_reserve_claim());
     }
 
-    /// Like [`begin_write`](Self::begin_write), but for the elements of a new collection. Even for
-    /// a command that only removes data, these take extra space until the old collection is swept.
+    /// Like [`begin_write`](Self::begin_write), but for writing the elements of a new collection.
+    /// The new elements take extra disk space until the old collection is cleaned up, even if the
+    /// command only removes data.
     pub(crate) fn begin_new_elements(&mut self) {
         let claim = self.cx.spec.disk_reserve_claim().min(aryavarth::SpaceClaim::Remainder);
         self.cx.access.begin_write(self.cx.call.queue_id, claim);

@@ -49,7 +49,7 @@ impl Context<'_, '_> {
         key: &[u8],
         deadline: Option<UnixMillis>,
     ) -> Result<bool, CommandError> {
-        // For a large collection, this copies only the root record.
+        // For a large collection, this copies only its metadata and not its elements.
         let found =
             self.with_memory_meter(|cx, memory| cx.look_up(key, |entry| copy(entry, memory)))?;
         let Some(value) = found.transpose()? else { return Ok(false) };
@@ -66,8 +66,9 @@ impl Context<'_, '_> {
                 return cx.rewrite_root_record(key, value, event);
             }
             cx.replacing_by_copy(is_long(&value), |cx| {
-                // Most keys get a deadline only once. A second one suggests that more will follow,
-                // so detach the value to make them cheap.
+                // Most keys get an expiration time only once, so a second change suggests that more
+                // will follow. Move the value into separate records, so that later changes do not
+                // have to copy it.
                 let value = if earlier.is_some() {
                     cx.collections().move_to_element_records(key, value)?
                 } else {
@@ -79,9 +80,10 @@ impl Context<'_, '_> {
         Ok(true)
     }
 
-    /// Runs `work`, which replaces a value with a copy under a new key or deadline. A large copy
-    /// may exceed the space that a full disk allows for updates, so it may use more of the reserve,
-    /// because its net growth is negligible.
+    /// Runs `work`, which replaces a value with a copy under a new key or expiration time.
+    ///
+    /// The copy may use more of the reserved disk space than an ordinary update, because a large
+    /// value might not fit otherwise. This is safe because the amount of live data barely changes.
     pub(super) fn replacing_by_copy<R>(
         &mut self,
         is_large: bool,
@@ -96,8 +98,8 @@ impl Context<'_, '_> {
         result
     }
 
-    /// Rewrites the existing root record of `key` with a new deadline or state. The owner record
-    /// stays valid.
+    /// Rewrites the metadata record of the large value at `key` with a new expiration time or
+    /// state. The back-reference from its elements to the key needs no update.
     pub(super) fn rewrite_root_record(
         &mut self,
         key: &[u8],
@@ -243,8 +245,8 @@ impl Context<'_, '_> {
         }
         if let Some(mut notes) = notes {
             if staged == StageOutcome::Replaced {
-                // An operation has only one author, which was recorded with the operation being
-                // replaced.
+                // An operation can be attributed to only one client, and that client was already
+                // recorded for the operation being replaced.
                 notes.retain(|note| !matches!(note, BatchNote::Author { .. }));
             }
             state.annotate(notes);
@@ -253,8 +255,8 @@ impl Context<'_, '_> {
         self.depend_on(batch);
     }
 
-    /// Notifies watchers, subscribers and replicas of a change to the large collection at `key`
-    /// that did not rewrite its root.
+    /// Notifies watchers, subscribers and replicas of a change that touched only the elements of
+    /// the large collection at `key`, and not the key's own record.
     pub(super) fn publish_element_change(
         &mut self,
         key: &[u8],
@@ -282,8 +284,9 @@ impl Context<'_, '_> {
             return;
         }
         if state.open_batch_size().0 == 0 {
-            // The command changed nothing, like `HSET` with the same value, but notifications need
-            // a batch to carry them, so rewrite the owner record.
+            // The command changed nothing (for example, `HSET` with the same value), but
+            // notifications are only delivered with a write. Rewrite a metadata record to carry
+            // them.
             stage_owner(state, id, (keyspace, key));
         }
         state.annotate(notes);

@@ -14,15 +14,15 @@ use crate::sweep::{REMOVAL_BYTES, batch_limit, queue_of};
 /// locked.
 pub(super) const COLLECTIONS_AT_ONCE: usize = 128;
 
-/// Whether a collection's key still holds its root record.
+/// Whether a large collection is still referenced by its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RootStatus {
-    /// The key is gone or holds a different value. An expired root counts as missing only once its
+    /// The key is gone or holds a different value. An expired key counts as gone only once its
     /// record has been removed.
     Missing,
     Of(ValueType),
-    /// The root is not recognized. The elements are kept, because a later release may have written
-    /// them.
+    /// The key's record has an unknown format. The elements are kept, because a later release may
+    /// have written them.
     Unknown,
 }
 
@@ -98,7 +98,8 @@ pub(crate) fn sweep_deleted_collections(
     }
     let term = state.term();
     found.retain(|(id, _)| removal.unless_failed(is_removable(data, &mut state, *id)));
-    // Recheck leadership, because another leader could have moved a root between the reads.
+    // Recheck leadership, because another leader could have renamed a collection's key between our
+    // reads.
     if found.is_empty() || !data.prepare_write_if_leader(&mut state) || state.term() != term {
         return removal;
     }
@@ -121,8 +122,9 @@ pub(crate) fn sweep_deleted_collections(
     }
 }
 
-/// Returns the first element keys of a collection, or nothing if it still has a root. Also preloads
-/// the records that [`is_removable`] reads, to avoid disk I/O while the queue is locked.
+/// Returns the first few element keys of a deleted collection, or nothing if a key still refers to
+/// it. Also preloads the records that [`is_removable`] reads, to avoid disk I/O while the queue is
+/// locked.
 fn keys_without_root(
     data: &Data,
     id: CollectionId,
@@ -152,7 +154,8 @@ fn weight(key: &[u8]) -> usize {
 }
 
 /// Returns whether a collection is deleted and not in use. An uncommitted deletion does not count,
-/// because it may fail. The root is read again because a restore may have brought it back.
+/// because it may fail. The key is read again, because a restore may have brought the collection
+/// back.
 fn is_removable(
     data: &Data,
     state: &mut QueueState,

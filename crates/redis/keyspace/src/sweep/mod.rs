@@ -152,7 +152,8 @@ struct Sweep {
     /// The last visited collection, if it is a hash. The next index search reveals whether it has
     /// expiring fields.
     hash: Option<CollectionId>,
-    /// Collections without a root, buffered per write queue until there are enough to fill a batch.
+    /// Collections that no key refers to, buffered per write queue until there are enough to fill a
+    /// batch.
     rootless: BTreeMap<QueueId, Vec<CollectionId>>,
     /// The deleted collections whose elements are removed next.
     due: Vec<CollectionId>,
@@ -219,8 +220,9 @@ impl Sweep {
         None
     }
 
-    /// Removes expired fields from a hash. A batch to wait for is returned only after many fields,
-    /// so that small hashes share commits. The next sweep retries any removal that fails.
+    /// Removes expired fields from a hash. So that small hashes can share a commit, this returns a
+    /// batch to wait for only once many fields have been removed. The next sweep retries any
+    /// removal that fails.
     fn remove_fields(
         &mut self,
         data: &Data,
@@ -456,8 +458,8 @@ mod tests {
         }
     }
 
-    /// A command writes a new collection's elements before its root, so the sweep must not mistake
-    /// them for garbage.
+    /// A command writes a new collection's elements before the key that refers to them. The sweep
+    /// must not mistake those elements for garbage.
     #[test]
     fn elements_remain_while_a_command_writes_the_collection() {
         let (data, _) = data_with_log(RefusingLog::new);

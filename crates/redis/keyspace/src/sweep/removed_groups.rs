@@ -18,9 +18,10 @@ use crate::bookkeeping::BookkeepingBatch;
 use crate::error::CommandError;
 use crate::sweep::{batch_limit, lock_collection_queue};
 
-/// Removes a batch of entries from a stream's discarded pending lists, if it has any. One batch
-/// covers many short lists, because clients could otherwise discard lists faster than batches
-/// complete, and the sweep would never reach the next collection.
+/// Removes a batch of pending entries left behind by a stream's deleted groups and consumers.
+///
+/// One batch can cover many short pending lists. With a batch per list, clients could delete groups
+/// faster than the sweep cleans them up, and it would never reach the next collection.
 pub(super) fn sweep_pending_entries(
     data: &Data,
     id: CollectionId,
@@ -84,8 +85,8 @@ mod tests {
         }
         let current = PendingList { group: b"g", generation: SHORT + 1 };
         add(ElementKey::Pending(current, StreamId::MIN));
-        // The first batch spends part of its limit on the short lists, so that many entries of the
-        // long list remain.
+        // The short lists use up part of the first batch, so some entries of the long list are left
+        // for the second.
         for remaining in [2 * SHORT + 2, 1] {
             assert!(sweep_pending_entries(&data, id).unwrap().is_some());
             assert_eq!(elements.len(), remaining);

@@ -16,7 +16,7 @@ use crate::elements::{
 /// Number of element bytes to buffer before packing them into blocks.
 const COLLECTED: usize = 64 * MAX_BLOCK_LENGTH;
 
-/// A callback that receives the key and effect of each record to write.
+/// A callback that receives the key and the write operation for each record.
 pub type Emit<'e> = dyn FnMut(&[u8], Effect<'_>) + 'e;
 
 /// Returns the shortest separator key for a block that starts with the suffix `next` and follows

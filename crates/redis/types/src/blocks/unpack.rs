@@ -58,8 +58,8 @@ pub fn elements_in(
     let records =
         start.err().map(Err).into_iter().chain(snapshot.range(elements, first..range.end.clone()));
     let mut records = records.peekable();
-    // Cut each block off at the next record's key, because a salvaged store may contain an old
-    // block version that overlaps its successor.
+    // Ignore a block's elements at or after the next record's key. A salvaged store may contain an
+    // outdated block that overlaps the one after it.
     let bounded = std::iter::from_fn(move || {
         let record = records.next()?;
         let is_block = record.as_ref().is_ok_and(|it| it.tag == ValueTag::BLOCK);

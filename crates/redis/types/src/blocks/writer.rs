@@ -28,10 +28,11 @@ pub trait RecordSink {
 }
 
 /// Packs the elements that `scatter` produces into records of the collection `id`, and passes them
-/// to `sink`. Returns the encoded root, or `None` if the value has to remain a single record.
+/// to `sink`. Returns the encoded metadata to store under the collection's key, or `None` if the
+/// value must remain a single record.
 ///
 /// # Errors
-/// Returns the first error of `sink`, after which the collection is incomplete.
+/// Returns the first error from `sink`, in which case the collection is incomplete.
 pub fn write_collection<S: RecordSink>(
     id: CollectionId,
     scatter: &mut dyn FnMut(&mut ElementSink<'_>) -> ScatterOutcome,

@@ -12,7 +12,8 @@ use super::ChangedChunk;
 /// be confused.
 pub const POSITIONS: Range<usize> = 1 << 31..(1 << 31) + LONGEST_STRING.div_ceil(INITIAL);
 pub(super) const LENGTHS: RangeInclusive<usize> = 1..=800;
-/// Maximum fragment length in bytes immediately after the whole string has been split anew.
+/// Maximum length of each fragment, in bytes, when a whole string is split into fragments from
+/// scratch.
 const INITIAL: usize = 512;
 const LONGEST_STRING: usize = 8 << 10;
 

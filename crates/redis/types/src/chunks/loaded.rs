@@ -42,8 +42,8 @@ impl PartiallyLoadedString {
         self.length
     }
 
-    /// Returns the byte range of the loaded chunk that covers offset `byte`, treating a partial
-    /// last unit as fully covered.
+    /// Returns the byte range of the loaded chunk that covers offset `byte`. For this test, a
+    /// chunk's end is rounded up to a multiple of `UNIT`.
     fn around(&self, byte: usize) -> Option<Range<usize>> {
         let (first, chunk) = self.loaded.range(..=byte).next_back()?;
         Some(*first..first + chunk.bytes.len()).filter(|bytes| bytes.end > align_to_unit(byte))
@@ -113,8 +113,8 @@ impl PartiallyLoadedString {
             self.change(chunk.start, |old| overwrite(old, offset, part));
             return part.len();
         }
-        // For an append, split off only the last unit, because further appends will not touch the
-        // earlier ones.
+        // For an append, split off only the chunk's tail, because further appends will not touch
+        // the earlier bytes.
         let kept = if at >= chunk.end { align_to_unit(offset) } else { UNIT };
         let rest = self.change(chunk.start, |old| old.split_off(kept));
         self.add(chunk.start + kept, &rest, UNIT);
@@ -125,7 +125,8 @@ impl PartiallyLoadedString {
     fn write_in_gap(&mut self, at: usize, bytes: &[u8]) -> usize {
         let next = self.loaded.range(at..).next().map_or(usize::MAX, |(first, _)| *first);
         let end = (at + bytes.len()).min(next).min(align_to_extent(at) + EXTENT);
-        // A partial last unit gets its own chunk, which the next append can fill.
+        // Put the bytes after the last `UNIT` boundary into a chunk of their own, which the next
+        // append can fill.
         let end = if align_to_unit(end) > at { align_to_unit(end) } else { end };
         self.change(align_to_unit(at), |new| overwrite(new, at % UNIT, &bytes[..end - at]));
         end - at

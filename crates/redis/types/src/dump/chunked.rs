@@ -29,8 +29,8 @@ impl<'r> ChunkedModuleValue<'r> {
         ModuleValueHeader::from_root(&self.root).expect("the root was checked")
     }
 
-    /// Loads the value immediately if it fits in one piece, and otherwise leaves it to be read
-    /// lazily.
+    /// Loads the value immediately if it is small enough to be read in one step. A larger value is
+    /// read lazily.
     pub(super) fn into_value(self) -> io::Result<DumpedValue<'r>> {
         let is_short = self.header().body_length <= PIECE;
         Ok(if is_short {

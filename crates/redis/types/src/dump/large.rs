@@ -46,8 +46,8 @@ impl<'r> LargeValueReader<'r> {
         large().ok_or_else(malformed)
     }
 
-    /// Loads the value immediately if it fits in one piece, and otherwise leaves it to be read
-    /// lazily. Returns `None` if it has no elements.
+    /// Loads the value immediately if it is small enough to be read in one step. A larger value is
+    /// read lazily. Returns `None` if it has no elements.
     pub(super) fn into_value(self) -> io::Result<Option<DumpedValue<'r>>> {
         if let Some(compact) = self.compact {
             let Some(packed) = self.pack_compact(compact)? else { return Ok(None) };

@@ -132,7 +132,8 @@ impl DumpReader {
     ) -> impl Iterator<Item = io::Result<DumpedKey<'r>>> + use<'r> {
         let entries = match slots == ALL_SLOTS {
             true => self.snapshot.iter(keyspace),
-            // On a cluster node, a client key's section number is its hash slot.
+            // On a cluster node, the store groups keys into sections by hash slot, so only the
+            // matching sections need to be read.
             false => self.snapshot.iter_sections(keyspace, *slots.start()..slots.end() + 1),
         };
         let names = entries.keys();

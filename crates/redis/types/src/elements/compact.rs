@@ -13,8 +13,8 @@ use crate::types::ValueType;
 
 /// Redis's default limit on the length of a name or value in a listpack, in bytes.
 pub(crate) const MAX_LISTPACK_TEXT: usize = 64;
-/// Elements are renumbered once their insertion counter exceeds this value. No single command can
-/// use up the remaining range.
+/// Elements are renumbered once the insertion counter exceeds this value. The margin above it is
+/// large enough that no single command can overflow the counter.
 const RENUMBER_THRESHOLD: InsertionOrder = InsertionOrder(60_000);
 
 /// The compact encoding that Redis would use for a collection. The discriminants are persisted in
@@ -97,8 +97,9 @@ impl CompactState {
         value_type != ValueType::SortedSet && self.encoding != CompactEncoding::Intset
     }
 
-    /// Returns a sort key that reproduces Redis's order: expiring fields by deadline or integers by
-    /// value, followed by the other elements in insertion order.
+    /// Returns a sort key that reproduces the order in which Redis returns elements. Expiring hash
+    /// fields sort first, by expiration time, and intset members sort by value. All other elements
+    /// follow in insertion order.
     #[inline]
     pub fn sort_key(element: ElementRef<'_>, arrival: InsertionOrder) -> (InsertionOrder, i64) {
         let number = match arrival {

@@ -77,7 +77,8 @@ pub fn find_inconsistency(
         else {
             return Ok(Some("its root is malformed"));
         };
-        // The state in the root counts as content, so a module value without chunks is not empty.
+        // A module value keeps its state in the key's own record. Count that state as one element,
+        // so that a value without chunks is not reported as empty.
         (tally.lasting, tally.body_length) = (1, header.body_length);
     }
     let mut range = elements.range(id.part_end_key(CollectionPart::Owner)..id.collection_end_key());

@@ -20,9 +20,10 @@ const FORM: u8 = 1;
 const EXPIRING_FORM: u8 = 2;
 const COMPACT_FORM: u8 = 5;
 const COMPACT_EXPIRING_FORM: u8 = 6;
-/// Length in bytes of a plain root record.
+/// Length in bytes of a large collection's root record (the metadata stored under its key), without
+/// any optional fields.
 pub(crate) const LENGTH: usize = 1 + 2 + 8;
-/// Length in bytes of the root record of a hash whose fields all expire.
+/// Length in bytes of the metadata stored under the key of a large hash whose fields all expire.
 const EXPIRING_LENGTH: usize = LENGTH + 8 + 8;
 
 impl CollectionId {
@@ -34,8 +35,8 @@ impl CollectionId {
         root
     }
 
-    /// Encodes the root record of a hash whose last field expires at `end` and whose key has no
-    /// deadline.
+    /// Encodes the metadata stored under the key of a large hash whose last field expires at `end`.
+    /// The key itself must have no expiration time.
     pub fn encode_expiring_root(self, end: UnixMillis) -> Vec<u8> {
         let mut root = [&self.encode_plain_root()[..], &end.0.to_be_bytes(), &[0; 8]].concat();
         root[0] = EXPIRING_FORM;
@@ -61,8 +62,8 @@ impl CollectionId {
         [&header[..1], &self.encode_plain_root()[1..], &header[1..]].concat()
     }
 
-    /// Copies the root record `other` with this collection's ID substituted, preserving its
-    /// deadlines and state.
+    /// Returns a copy of another collection's metadata record that points to this collection
+    /// instead. Expiration times and state are preserved.
     pub fn root_copied_from(self, other: &[u8]) -> Vec<u8> {
         let mut root = other.to_vec();
         if let Some(id) = root.get_mut(1..LENGTH) {
@@ -71,8 +72,8 @@ impl CollectionId {
         root
     }
 
-    /// Extracts the collection ID from a root record. Returns `None` if the record is malformed or
-    /// was written by a newer release.
+    /// Extracts the collection ID from the metadata stored under a large collection's key. Returns
+    /// `None` if the record is malformed or was written by a newer release.
     pub fn from_root(root: &[u8]) -> Option<CollectionId> {
         let (id, _) = root.split_first_chunk::<LENGTH>()?;
         let [form, first, second, number @ ..] = *id;
@@ -122,12 +123,15 @@ pub fn compact_state_from_root(root: &[u8]) -> Option<CompactState> {
     CompactState::decode(*root.last_chunk()?)
 }
 
-/// Returns the key's own deadline, given its root and the expiration time of the root record.
+/// Returns the expiration time set on a large collection's key. This can differ from the record's
+/// `expires_at`, because the record of a hash also expires with its last field.
 pub fn key_deadline(root: &[u8], expires_at: Option<UnixMillis>) -> Option<UnixMillis> {
     deadlines(root).map_or(expires_at, |(_, deadline)| deadline)
 }
 
-/// Embeds the key's deadline in a root, returning the new root and its record's expiration time.
+/// Stores a key's expiration time inside the metadata of a large hash whose fields all expire.
+/// Returns the new metadata and the time at which its record should expire.
+///
 /// Returns `None` if some element never expires, in which case the record simply expires with the
 /// key.
 pub fn with_key_deadline(

@@ -192,7 +192,8 @@ pub fn field_deadlines(packed: &[u8], now: UnixMillis) -> Vec<UnixMillis> {
     }
 }
 
-/// Returns the key's own deadline, given the packed hash and the expiration time of its record.
+/// Returns the expiration time set on the key of a packed hash. This can differ from the record's
+/// `expires_at`, because the record also expires with the hash's last field.
 pub fn key_deadline(packed: &[u8], expires_at: Option<UnixMillis>) -> Option<UnixMillis> {
     match Header::read(&mut &*packed) {
         Some(Header { end: Some(_), key_deadline, .. }) => key_deadline,

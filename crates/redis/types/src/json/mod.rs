@@ -20,7 +20,7 @@ const CBOR_VERSION: u16 = 4;
 /// Upper bound on the bytes of JSON text produced per byte of CBOR. The worst case is 16-bit
 /// floats.
 const TEXT_OF_CBOR_BYTE: usize = 10;
-/// Upper bound for the compact text of one byte of JSON, in bytes.
+/// Upper bound on the factor by which JSON text can grow when it is normalized.
 const TEXT_OF_JSON_BYTE: usize = 4;
 
 /// A JSON document, held as compact text.
@@ -34,11 +34,11 @@ impl Json {
         [&[Json::INFO.number, 0], text].concat()
     }
 
-    /// Returns the length of the longest text that can be read from an RDB file or a payload of
-    /// `RESTORE` within `memory` bytes.
+    /// Returns the length of the longest JSON document that can be loaded from an RDB file or a
+    /// `RESTORE` payload using at most `memory` bytes.
     pub fn longest_loadable(memory: u64) -> u64 {
-        // `read_rdb` charges for the input, the compact text and the state. The reader rounds small
-        // charges up to a mebibyte.
+        // `read_rdb` needs memory for the input, its normalized text and the encoded value.
+        // Subtract a margin, because the reader rounds small reservations up to 1 MiB.
         memory.saturating_sub(2 << 20) / (TEXT_OF_JSON_BYTE as u64 + 2)
     }
 

@@ -17,7 +17,7 @@ pub trait ModuleBody {
     fn write(&mut self, at: usize, bytes: &[u8]) -> Result<(), Self::Error>;
 }
 
-/// A chunk of a value's body, with its patch already applied.
+/// A chunk of a module value's raw bytes, with any separately stored bit changes already applied.
 #[derive(Debug)]
 pub struct Chunk {
     bytes: [u8; CHUNK],

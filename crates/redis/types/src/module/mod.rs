@@ -75,9 +75,13 @@ pub trait DataType: Sized {
 
 /// The commands that recreate a module-type value in pieces.
 ///
-/// Each command must take the key as its first argument, without the `access` flag, because a
-/// restore into a running server rejects commands that may return data. The commands are also sent
-/// to replicas, so their names must contain the dot by which the server recognizes module commands.
+/// Each command must meet these requirements:
+///
+/// - It takes the key as its first argument.
+/// - Its key specification lacks the `access` flag, because restoring into a running server rejects
+///   commands that may return data.
+/// - Its name contains a dot, which is how the server recognizes module commands in a replication
+///   stream.
 #[derive(Clone, Copy, Debug)]
 pub struct ChunkLoader {
     /// Builds the command that creates a key with the given state and an all-zero body.

@@ -94,9 +94,9 @@ impl<'a> ModuleValueHeader<'a> {
             .ok()
     }
 
-    /// Returns whether the type supports chunk-loading
-    /// [commands](ModuleValueHeader::restore_commands), and sending `chunks` of them takes fewer
-    /// bytes than the whole body.
+    /// Returns whether to send this value as [commands](ModuleValueHeader::restore_commands) that
+    /// each load one chunk. The type must support them, and `chunks` such commands must be smaller
+    /// than the whole value.
     pub fn prefers_chunk_commands(self, key: &[u8], chunks: u64) -> bool {
         let length = chunks.saturating_mul((CHUNK + key.len() + COMMAND_OVERHEAD) as u64);
         self.module_type.functions().loader.is_some() && length < self.body_length as u64

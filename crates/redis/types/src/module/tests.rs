@@ -96,8 +96,8 @@ fn zeros_take_no_chunks_but_count_for_maxmemory() {
     );
 }
 
-/// The roots of types from newer releases must still parse, or the server would garbage-collect
-/// their chunks.
+/// The metadata of a module type from a newer release must still parse. Otherwise the server would
+/// consider the value's chunks unreferenced and garbage-collect them.
 #[test]
 fn roots_of_unknown_future_types_keep_their_chunks() {
     let id = CollectionId::new(Slot::for_key(b"k"), 7);

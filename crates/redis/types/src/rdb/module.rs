@@ -18,8 +18,9 @@ pub(super) const UNSIGNED: u64 = 2;
 pub(super) const FLOAT: u64 = 3;
 pub(super) const DOUBLE: u64 = 4;
 pub(super) const STRING: u64 = 5;
-/// Stands for a string that was moved to a temporary file, and is followed by its length. Only
-/// [`read_spooled`] accepts this kind, which no file or payload may contain.
+/// An internal field type for a string that was moved to a temporary file. The string's length
+/// follows it. Only [`read_spooled`] accepts this type, which is invalid in real files and
+/// payloads.
 pub(super) const SPOOLED: u64 = 63;
 
 /// The alphabet of module type names, whose characters are encoded in 6 bits each.
@@ -44,7 +45,8 @@ pub struct ModuleReader<'r, 'a> {
     reader: &'r mut Reader<'a>,
     version: u16,
     body: Vec<u8>,
-    /// The total length of the [`SPOOLED`] strings so far. `None` if they are not allowed.
+    /// The total length of the [`SPOOLED`] strings read so far, or `None` if this reader does not
+    /// accept such strings.
     spooled: Option<usize>,
 }
 
@@ -145,8 +147,9 @@ pub(super) fn read(id: u64, reader: &mut Reader<'_>) -> Option<ModuleValue> {
     ModuleValue::new(module_type, state, fields.body)
 }
 
-/// Reads a value whose last strings are [`SPOOLED`]. Returns its validated state, the part of its
-/// body that precedes those strings, and the length of the whole body.
+/// Reads a module value whose trailing strings were moved to a temporary file (see [`SPOOLED`]).
+/// Returns the validated state, the body bytes that precede those strings, and the total body
+/// length.
 pub(super) fn read_spooled(id: u64, reader: &mut Reader<'_>) -> Option<(Vec<u8>, Vec<u8>, usize)> {
     let module_type = find_module_type(id)?;
     let mut fields = ModuleReader { spooled: Some(0), ..ModuleReader::new(id, reader) };

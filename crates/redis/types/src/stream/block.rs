@@ -226,7 +226,7 @@ impl<'a> Block<'a> {
     }
 
     /// Returns whether Redis would append an entry with these fields to this block instead of
-    /// starting a new one. `self` must be the block's last piece.
+    /// starting a new one. If the block is stored in several pieces, call this on the last one.
     pub fn has_room(&self, fields: &[&[u8]], size: BlockSize) -> bool {
         let added: usize = fields.iter().map(|text| text.len()).sum();
         self.origin.bytes + self.items.len() + added < size.bytes

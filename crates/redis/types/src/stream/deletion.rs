@@ -41,8 +41,8 @@ impl DeletionPolicy {
     }
 }
 
-/// Trims a stream one entry at a time, for policies under which consumer groups can veto or must
-/// reflect each deletion.
+/// Trims a stream one entry at a time. This is needed for `ACKED` and `DELREF`, which must check or
+/// update the consumer groups for each deleted entry.
 ///
 /// As in Redis, [`TrimPrecision::Blocks`] only caps the number of deleted entries in this mode.
 #[derive(Clone, Copy, Debug)]

@@ -51,9 +51,11 @@ const GROUP: u8 = 2;
 const PENDING: u8 = 3;
 const REMOVED: u8 = 4;
 
-/// The tag byte that follows the placeholder ID 0-0 in a consumer's key.
+/// The tag byte that identifies a consumer record. Such records are stored in a group's pending
+/// list under the unused entry ID 0-0, followed by this byte.
 const CONSUMER: u8 = 1;
-/// The tag byte that follows the placeholder ID 0-0 in a key of the delivery time index.
+/// The tag byte that identifies a record of the delivery time index. Such records are stored in a
+/// group's pending list under the unused entry ID 0-0, followed by this byte.
 const DELIVERY: u8 = 2;
 
 /// Maximum combined length in bytes of a group name and a consumer name in a large stream. It
@@ -65,7 +67,7 @@ pub const LONGEST_ORDERED_GROUP_NAME: usize =
     LONGEST_GROUP_NAME - 1 - size_of::<i64>() - StreamId::LENGTH;
 /// The half-open range of key suffixes that contains all consumer groups.
 pub const GROUP_KEYS: (&[u8], &[u8]) = (&[GROUP], &[PENDING]);
-/// The half-open range of key suffixes that contains all pieces of entry blocks.
+/// The half-open range of key suffixes under which a stream's entries are stored.
 pub const PIECE_KEYS: (&[u8], &[u8]) = (&[BLOCK], &[GROUP]);
 /// The half-open range of key suffixes that contains all
 /// [tombstones of pending lists](ElementKey::Removed).
@@ -304,9 +306,11 @@ pub fn is_valid_element(suffix: &[u8], value: &[u8]) -> bool {
     }
 }
 
-/// Returns whether this element may share a record with its neighbors. Only pending entries may,
-/// because a command modifies several elements of the other kinds and would rewrite a whole shared
-/// record for each.
+/// Returns whether this stream element may share a record with its neighbors, which is true only
+/// for pending entries.
+///
+/// A command typically modifies one element of each of several other kinds. If they were packed
+/// too, it would have to rewrite a whole shared record for each.
 pub fn is_packable(suffix: &[u8]) -> bool {
     matches!(ElementKey::parse(suffix), Some(ElementKey::Pending(..)))
 }

@@ -38,12 +38,13 @@ impl RedisConvertible for Stream<'static> {
         Some(stream)
     }
 
-    /// Validates and normalizes the stream by converting it to an object and back, without copying
-    /// its entries. The result matches an import from any other format, so it has no negative
-    /// timestamps, for example.
+    /// Validates and normalizes the stream by converting it to an `Object` and back, without
+    /// copying its entries. This gives the same result as importing it from any other format. For
+    /// example, negative timestamps do not survive.
     fn admit(self) -> Result<Self, ValueDefect> {
         let groups = self.packed_groups();
-        // Re-encoding detects duplicate names or IDs, because decoding drops them.
+        // Decoding drops duplicate names and IDs, so re-encode the groups and compare the bytes to
+        // detect them.
         let are_same = |decoded: Groups| group::encode(&decoded) == *groups;
         let has_usual_size = |block: &Block<'_>| block.count() > 0 && !block.is_oversized();
         let is_well_formed = self.blocks.iter().all(has_usual_size)

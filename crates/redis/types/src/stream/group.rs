@@ -131,9 +131,9 @@ impl Group {
         self.pending.len() + not_loaded.sum::<usize>() + self.other_pending
     }
 
-    /// Returns the number of consumers visible to clients. In a large stream, the hidden
-    /// [holder of released entries](super::RELEASED_ENTRY_HOLDER) must be loaded so that it can be
-    /// excluded.
+    /// Returns the number of consumers visible to clients. This excludes the
+    /// [hidden consumer](super::RELEASED_ENTRY_HOLDER) that owns entries released by `XNACK`, which
+    /// must be loaded first in a large stream.
     pub fn consumer_count(&self) -> usize {
         self.consumers.iter().filter(|it| !it.holds_released_entries()).count()
             + self.other_consumers

@@ -66,9 +66,10 @@ impl<'a> Stream<'a> {
         self.blocks.drain(self.piece_indexes(block_id));
     }
 
-    /// Sets the stream's last ID, which must not be below that of the last live entry. Any later
-    /// pieces must be loaded and are removed, because they contain only deleted entries and new
-    /// pieces may need their keys.
+    /// Sets the stream's last ID, which must not be lower than the ID of the last live entry.
+    ///
+    /// Stored pieces that start after the new ID must be loaded, and are removed. They contain only
+    /// deleted entries, and their keys could collide with those of future pieces.
     pub fn set_last_id(&mut self, last_id: StreamId) {
         self.last_id = last_id;
         self.blocks.retain(|piece| piece.first_id <= last_id);

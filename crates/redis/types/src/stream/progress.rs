@@ -39,8 +39,9 @@ impl StreamBounds {
     /// Returns the number of entries that the group has not read yet, or `None` if it cannot be
     /// determined.
     pub fn lag(&self, group: &Group) -> Option<i64> {
-        // A group positioned before the first entry lags by the whole stream. Its counter is
-        // unusable because it missed the trimmed entries.
+        // If the group's last ID is before the first entry, its lag is the whole stream. The
+        // entries-read counter cannot be used, because it does not include entries that were
+        // trimmed before the group read them.
         let is_behind = group.last_id < self.first_id && self.max_deleted_id < self.first_id;
         if self.count == 0 || is_behind {
             return Some(self.count as i64);

@@ -14,8 +14,8 @@ use super::id::StreamId;
 /// the next value of the release counter.
 pub const RELEASED_ENTRY_HOLDER: &[u8] = b"\0aryavarth\0";
 
-/// Exclusive upper bound of the counter that orders released entries. Read as Unix milliseconds, it
-/// falls in 1987.
+/// Exclusive upper bound of the counter that orders entries released by `XNACK`. The counter is
+/// stored as a delivery time, and this bound corresponds to 1987, well before any real delivery.
 pub const RELEASE_COUNTER_LIMIT: i64 = 1 << 39;
 
 impl Consumer {
@@ -57,8 +57,8 @@ impl Group {
     pub(super) fn export_released(&mut self) {
         let Ok(holder) = self.find_consumer(RELEASED_ENTRY_HOLDER) else { return };
         let released = self.pending.iter().filter(|(_, pending)| pending.consumer == holder);
-        // Clamp the delivery time, because a client that reads under the holder's name would give
-        // entries real timestamps.
+        // Clamp the delivery time to the range of the release counter. It can be a real timestamp
+        // if a client has read entries using the hidden consumer's name.
         let exported = |pending: &PendingEntry| PendingEntry {
             consumer: 0,
             delivered_at: pending.delivered_at.min(RELEASE_COUNTER_LIMIT - 1),

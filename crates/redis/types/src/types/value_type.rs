@@ -15,7 +15,8 @@ use super::row::{ModuleFunctions, TypeDescriptor, TypeFunctions, TypeInfo};
 use super::table::TYPES;
 use crate::module::DataType;
 
-/// The tag bit that marks a record as the root of a large value.
+/// The tag bit that marks a record as a root, which holds only the metadata of a large value whose
+/// elements are stored separately.
 const ROOT: u8 = 8;
 /// The tag value indicating that the actual type number is in the first byte of the value.
 const ESCAPE: u8 = 7;
@@ -33,7 +34,8 @@ const INDEX_BY_NUMBER: [Option<u8>; 256] = {
     places
 };
 
-/// Returns whether a record with this tag is the root of a large value.
+/// Returns whether a record with this tag holds only the metadata of a large value, whose elements
+/// are stored separately.
 #[inline]
 pub const fn is_root(tag: ValueTag) -> bool {
     tag.number() & ROOT != 0

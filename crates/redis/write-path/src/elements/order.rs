@@ -27,8 +27,8 @@ pub(super) struct RecordOrder(ById<Collection>);
 #[derive(Debug, Default)]
 struct Collection {
     set: Keys,
-    /// Removed records. They are kept separate from `set`, so that a search need not skip
-    /// everything that was popped from a queue.
+    /// The keys of removed records. They are kept separate from `set`, so that a search does not
+    /// have to skip over every element recently popped from a list.
     removed: Keys,
     /// The positions of all uncommitted operations on the collection, oldest first.
     places: VecDeque<OperationPosition>,

@@ -6,8 +6,10 @@ use aryavarth_topology::ELEMENTS;
 use aryavarth_topology::reserved::is_reserved;
 use aryavarth_types::elements::{CollectionId, CollectionPart, ElementRef};
 
-/// The kinds of element records that make up hashes and JSON documents. JSON nodes are included
-/// because, although every command writes the root, a snapshot or repair may write the nodes later.
+/// The kinds of element records that make up hashes and JSON documents.
+///
+/// Every command that changes a JSON document also writes its key. The document's nodes are tracked
+/// anyway, because a snapshot or repair may write them after the key.
 const PARTS: [CollectionPart; 4] =
     [CollectionPart::Owner, CollectionPart::Names, CollectionPart::Expiring, CollectionPart::Nodes];
 /// Memory overhead of a key in a set, in bytes, excluding the key itself.
@@ -18,8 +20,8 @@ pub(crate) type Key = Box<[u8]>;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum ChangedItem {
     Key(KeyspaceNumber, Key),
-    /// An element of a collection has changed. The collection's key must be looked up in its owner
-    /// record.
+    /// An element of a large collection has changed. The key to reindex must be looked up from the
+    /// collection's ID.
     Collection(CollectionId),
 }
 

@@ -92,8 +92,8 @@ impl ChangeRouter {
         let mut pass = self.undelivered.lock().begin_pass();
         loop {
             let Some(batch) = self.undelivered.lock().next_batch(&mut pass) else { return Ok(()) };
-            // Take the snapshot after fetching the batch, so that it includes those changes and
-            // their collections' owner records.
+            // Take the snapshot after dequeuing the changes, so that it contains both those changes
+            // and the records that map their collections to keys.
             let snapshot = data.snapshot()?;
             for changed in batch {
                 match &changed {
@@ -105,7 +105,7 @@ impl ChangeRouter {
                         );
                         let routes = self.routes.read();
                         match owner {
-                            // With a corrupt owner record, the changed key is unknown, so the
+                            // The record that maps this collection to its key is corrupt, so the
                             // indexes must assume that any key has changed.
                             Err(aryavarth::Error::Corrupt { .. }) => routes.invalidate_all(),
                             owner => owner?

@@ -81,8 +81,8 @@ impl LiveIndex {
         self.is_too_large.store(false, Ordering::Relaxed);
         self.has_failed.store(false, Ordering::Relaxed);
         let new = PendingKeys::new(supervisor.keyspace().number(), self.usage.pending_bytes());
-        // A write that is not in the new pending set may still be in progress. Taking a snapshot
-        // waits until it has been applied.
+        // A write that was reported before the pending set was reset may still be in progress. Take
+        // a snapshot, which waits until that write has been applied.
         self.changes
             .begin_scan(&self.inbox, new, || Ok(supervisor.data().snapshot().map(drop)?))?;
         let index = state.recovery.run_graph_operation(("loading", &self.name), || {
@@ -128,8 +128,8 @@ impl LiveIndex {
     ) -> Result<DocumentSnapshot<'m>> {
         let moment = supervisor.moment()?;
         let mut pending = self.inbox.lock();
-        // After `SWAPDB`, this reads keys from a different keyspace. Force a rebuild now, because a
-        // second `SWAPDB` would hide the mismatch.
+        // If `SWAPDB` has changed the keyspace, the index is about to read keys from the wrong one.
+        // Mark it for a rebuild now, because a second `SWAPDB` would hide the mismatch.
         pending.has_gap |= pending.keyspace != moment.keyspace.number();
         drop(pending);
         if most == usize::MAX {

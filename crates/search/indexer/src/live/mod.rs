@@ -367,8 +367,10 @@ impl LiveIndex {
             || index.corruption().is_some()
     }
 
-    /// Updates the memory statistics, and empties the index if it has grown while the total exceeds
-    /// `limit`. A fully built index within its equal share of the limit is spared, and the
+    /// Updates the memory statistics, and empties this index if it has grown while all indexes
+    /// together exceed `limit`.
+    ///
+    /// A fully built index that uses no more than an equal share of the limit is not emptied. The
     /// background thread empties the largest index instead.
     fn count_memory(&self, state: &mut State, limit: usize) -> Result<()> {
         let before = self.usage.memory_usage();

@@ -21,8 +21,8 @@ use crate::error::Result;
 
 /// Number of rebuilds after panics before an index is left empty for a while.
 const MAX_REBUILDS: usize = 8;
-/// Number of panics after which graph maintenance is disabled. One is tolerated, because a saved
-/// graph may have caused it.
+/// Number of panics after which vector graph maintenance is disabled. The first panic is tolerated,
+/// because it may have been caused by a bad graph file.
 const MAX_GRAPH_PANICS: usize = 2;
 /// Maximum number of remembered documents that caused a panic. Each of them has cost one rebuild.
 const MAX_EXCLUDED: usize = 1024;
@@ -36,8 +36,8 @@ pub(crate) struct PanicRecovery {
     rebuilds: usize,
     graph_panics: usize,
     tries_first: bool,
-    /// The [`fingerprint`]s of documents that caused a panic in the real index, as opposed to a
-    /// trial.
+    /// The [`fingerprint`]s of documents that are skipped because adding them to the live index
+    /// caused a panic.
     excluded: BTreeSet<u128>,
 }
 
@@ -80,8 +80,8 @@ impl PanicRecovery {
         };
         if outcome.is_err() {
             self.tries_first = true;
-            // Ignore a read error so that it does not mask the panic. The key will then just panic
-            // once more.
+            // Ignore a read error so that it does not mask the panic. At worst, indexing this key
+            // will panic once more.
             if let Ok(Some(document)) = read() {
                 self.exclude(fingerprint(key, &document));
             }
@@ -132,8 +132,8 @@ impl PanicRecovery {
     }
 }
 
-/// Returns a hash of a key and its content. The record version cannot be used instead, because that
-/// of a large hash does not change when its fields do.
+/// Returns a hash of a key and its content. The record version cannot be used instead, because a
+/// large hash keeps its version when its fields change.
 fn fingerprint(key: &[u8], stored: &StoredDocument) -> u128 {
     let mut hasher = Xxh3::new();
     let mut add = |bytes: &[u8]| {

@@ -16,14 +16,14 @@ use crate::supervisor::Supervisor;
 /// Maximum number of documents in the write buffer, which bounds how many must be reindexed after a
 /// restart.
 const MAX_BUFFERED: usize = 8192;
-/// A write buffer or an in-memory segment may use 1/n of `search-max-memory`.
+/// A write buffer or an in-memory segment may use `1 / SHARE` of `search-max-memory`.
 const SHARE: usize = 16;
 /// Lower bound on the memory limit for a write buffer or an in-memory segment, in bytes.
 const MIN_MEMORY_SHARE: usize = 64 << 10;
 /// The combined memory limit for the write buffers of all indexes, as a multiple of one full
 /// buffer.
 const FULL_BUFFERS: usize = 4;
-/// An idle index flushes its write buffer once it is more than 1/n full.
+/// An idle index flushes its write buffer once the buffer is more than `1 / IDLE_SHARE` full.
 const IDLE_SHARE: usize = 32;
 /// An index is idle after this time without new documents.
 const IDLE_TIME: Duration = Duration::from_secs(2);

@@ -11,7 +11,7 @@ use crate::error::{Result, SearchError, invalid};
 use crate::schema::FieldNumber;
 use crate::words::parse_number;
 
-/// Parses what follows `@field:[`.
+/// Parses a numeric range or geographic condition, starting after `@field:[`.
 pub(super) fn parse(
     parser: &mut Parser<'_>,
     field: Option<FieldNumber>,
@@ -38,7 +38,7 @@ pub(super) fn parse(
     parse_geo_radius(parser.expect_kind(field, "GEO", offset)?, [longitude, latitude, radius], unit)
 }
 
-/// Parses what follows `@field` in `@field >= 5`.
+/// Parses the operator and value of a numeric comparison such as `@field >= 5`.
 pub(super) fn parse_comparison(
     parser: &mut Parser<'_>,
     field: Option<FieldNumber>,

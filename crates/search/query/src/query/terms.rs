@@ -87,8 +87,8 @@ pub(super) fn parse_text_term(parser: &mut Parser<'_>, scope: &TextFieldScope) -
         return term(Pattern::Fuzzy(String::from_utf8_lossy(&word).into_owned(), fuzziness));
     }
     let right = if parser.input.take_adjacent("*") { End::Open } else { End::Closed };
-    // Ideographs are searched as a phrase that can match anywhere in a text, so a `*` next to one
-    // has no effect.
+    // Ideographic (CJK) text is searched as a phrase that can match anywhere, so a `*` next to an
+    // ideograph has no effect.
     let is_bounded = |end, byte: Option<&u8>| end == End::Closed || !byte.is_some_and(u8::is_ascii);
     if language.splits_into_ideographs(&word)
         && is_bounded(left, word.first())
@@ -179,7 +179,7 @@ fn check_empty(parser: &Parser<'_>, fields: &[FieldNumber]) -> Result<()> {
     }
 }
 
-/// Parses what follows `@field:{`.
+/// Parses the list of tags in a tag condition, starting after `@field:{`.
 pub(super) fn parse_tag_list(
     parser: &mut Parser<'_>,
     field: Option<FieldNumber>,

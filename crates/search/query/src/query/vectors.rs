@@ -9,7 +9,7 @@ use crate::request::MAX_RESULTS;
 use crate::schema::{FieldKind, FieldNumber};
 use crate::words::{parse, parse_number};
 
-/// Parses what follows `=>[`.
+/// Parses a `KNN` clause, starting after `=>[`.
 pub(super) fn parse_knn(parser: &mut Parser<'_>) -> Result<KnnQuery> {
     parser.input.expect("KNN")?;
     let count = parser.input.parse_argument(parse)?;
@@ -41,7 +41,7 @@ pub(super) fn parse_knn(parser: &mut Parser<'_>) -> Result<KnnQuery> {
     Ok(KnnQuery { count, to, name })
 }
 
-/// Parses what follows `[VECTOR_RANGE`.
+/// Parses the arguments of a vector range condition, starting after `[VECTOR_RANGE`.
 pub(super) fn parse_vector_range(
     parser: &mut Parser<'_>,
     field: Option<FieldNumber>,

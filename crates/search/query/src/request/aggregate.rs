@@ -116,8 +116,9 @@ fn origin(schema: &Schema, name: &[u8], form: JsonReplyFormat) -> Option<ValueOr
     }
 }
 
-/// Returns the index column of a sortable text or tag field of a hash. Unless the field is
-/// explicitly loaded, its value is this sort key, which is usually in lowercase.
+/// Returns the index column that holds the sort key of a sortable text or tag field in a hash.
+/// Unless the request loads the field explicitly, this sort key (usually lowercase) is used as the
+/// field's value.
 fn sort_key(schema: &Schema, name: &[u8]) -> Option<ValueOrigin> {
     let field = &schema.fields[schema.find(name)?];
     let has_words = field.is_text() || matches!(field.kind, FieldKind::Tag { .. });

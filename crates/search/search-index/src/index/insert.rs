@@ -296,8 +296,8 @@ fn add_scoring_stats(
     })
 }
 
-/// Returns an upper estimate of the memory for one vector of `field`, in bytes: two copies of its
-/// code, plus its graph edges.
+/// Returns an upper estimate of the memory for one vector of `field`, in bytes: two quantized
+/// copies, plus its graph edges.
 fn vector_size(field: &Field) -> usize {
     let FieldKind::Vector(vector) = field.kind else { return 0 };
     let edges = vector.shape.graph.map_or(0, |graph| 10 * graph.m.clamp(8, 64));

@@ -45,8 +45,9 @@ use crate::terms::TermNamespace;
 pub struct Index {
     schema: Arc<Schema>,
     layers: Layers,
-    /// The documents that have not been replaced or removed. This includes keys that the schema's
-    /// filter excludes, but that must be checked again when a field expires.
+    /// The documents that have not been replaced or removed. This also includes keys that the
+    /// schema's filter currently excludes, if the filter must be re-evaluated when one of their
+    /// fields expires.
     current: RoaringBitmap,
     /// The documents that searches can find.
     indexed: RoaringBitmap,
@@ -59,8 +60,8 @@ pub struct Index {
     unloaded: Range<u32>,
     /// A lower bound on the expiry times of all current documents.
     first_deadline: u64,
-    /// Whether vector codes are also written to the layers, which is needed only to restore the
-    /// index after a restart.
+    /// Whether quantized vectors are also written to the segments, which is needed only to restore
+    /// the index after a restart.
     is_savable: bool,
 }
 

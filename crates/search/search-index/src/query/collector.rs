@@ -10,8 +10,8 @@ use roaring::RoaringBitmap;
 use super::ITEMS_PER_WORK_UNIT;
 use crate::error::Result;
 
-/// While fewer than 1/n of a layer's documents have been collected, sorting a list is faster than
-/// using a bitset.
+/// While fewer than `1 / SPARSE` of a layer's documents have been collected, sorting a list is
+/// faster than using a bitset.
 const SPARSE: usize = 512;
 
 pub(super) struct Collector {

@@ -107,8 +107,9 @@ impl<'r> Reader<'r> {
         let matches = pattern.matcher();
         for &field in fields {
             let weight = index.schema().fields[field].weight();
-            // If expansion is limited, keep the lexicographically first terms of live documents, so
-            // that the result does not depend on the layers.
+            // If the number of terms is limited, keep the lexicographically smallest terms that
+            // occur in live documents. This makes the result independent of how documents are
+            // spread across segments.
             let mut first = BTreeMap::<Vec<u8>, Vec<_>>::new();
             for vocabulary in index.vocabularies(field, host) {
                 vocabulary.each_candidate(pattern, fuzzy.as_ref(), &mut |text, postings| {

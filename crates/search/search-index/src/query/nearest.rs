@@ -14,8 +14,8 @@ use roaring::RoaringBitmap;
 use super::Reader;
 use crate::error::Result;
 
-/// Number of vectors from which a graph search uses narrower, probabilistic distance bounds instead
-/// of the guaranteed ones.
+/// Minimum number of vectors for a graph search to use probabilistic distance bounds, which are
+/// tighter than the guaranteed ones.
 const APPROXIMATE_FROM: usize = 10_000;
 
 /// Returns the `count` documents in `among` that are nearest to the query vector, with their
@@ -95,9 +95,10 @@ fn is_approximate(reader: Reader<'_>, to: &Similarity) -> bool {
         && reader.index.vectors_of(to.field).is_some_and(|it| it.len() >= APPROXIMATE_FROM)
 }
 
-/// Tightens the candidates' lower bounds, so that far fewer exact vectors must be read. The
-/// guaranteed bounds assume that all rounding errors point the same way, but their sum is typically
-/// smaller by the square root of the dimension count.
+/// Tightens the candidates' lower bounds, so that far fewer exact vectors must be read.
+///
+/// The guaranteed bounds assume that the rounding errors of all dimensions add up. In practice they
+/// mostly cancel, leaving an error that is about `sqrt(dimensions)` times smaller.
 fn narrow(candidates: &mut [Candidate], dimensions: usize) {
     let factor = (1.5 / (dimensions as f32).sqrt()).min(1.0);
     for candidate in candidates.iter_mut() {

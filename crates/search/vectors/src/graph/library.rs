@@ -67,7 +67,8 @@ impl DataProvider for Store {
     }
 }
 
-/// Setting an element does nothing, because the vector's code is stored before `diskann` is called.
+/// Setting an element does nothing, because the quantized vector is stored before `diskann` is
+/// called.
 impl SetElement<u32> for Store {
     type SetError = ANNError;
 
@@ -112,8 +113,8 @@ pub(super) trait Target: Copy + Send + Sync {
 impl Target for u32 {
     #[inline]
     fn distance(self, store: &Store, node: u32) -> f32 {
-        // Charge extra for a cache miss. This code is loaded from main memory, unlike the ones that
-        // pruning compares repeatedly.
+        // Charge one extra comparison for the CPU cache miss. Unlike the vectors that pruning
+        // compares repeatedly, this one has to be loaded from main memory.
         store.record_comparisons(1);
         store.construction_distance(self, node)
     }
@@ -164,8 +165,8 @@ impl<T: Target> SearchAccessor for GraphTraversal<'_, T> {
         Ok(())
     }
 
-    /// Returns 0, because `diskann` extends its candidate list by this number and entry points are
-    /// ordinary nodes in this graph.
+    /// Returns 0. `diskann` uses this number to enlarge its candidate list for special entry
+    /// points, but our entry points are ordinary nodes.
     async fn num_starting_points(&self) -> ANNResult<usize> {
         Ok(0)
     }

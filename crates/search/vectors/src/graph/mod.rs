@@ -39,8 +39,8 @@ pub(crate) struct Graph {
     /// The sorted `(fingerprint, node)` pairs of the saved graph. `None` once loading has finished.
     claims: Option<Vec<(u64, u32)>>,
     changes: u64,
-    /// Rotates with each call to `work`, so that every kind of maintenance gets a turn to run
-    /// first.
+    /// A counter that advances with each maintenance step, so that the different kinds of
+    /// maintenance take turns running first.
     turn: usize,
 }
 
@@ -89,7 +89,7 @@ impl Graph {
         self.changes
     }
 
-    /// Returns the memory used by the graph structure in bytes, excluding the nodes' codes.
+    /// Returns the memory used by the graph structure in bytes, excluding the quantized vectors.
     pub fn memory_usage(&self) -> usize {
         let store = self.store();
         let claims = self.claims.as_deref().map_or(0, size_of_val);

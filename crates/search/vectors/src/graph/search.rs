@@ -19,8 +19,8 @@ const USUAL_DEGREE: f64 = 36.0;
 /// Maximum length of the candidate list. `diskann` keeps it in a sorted array, which becomes slow
 /// beyond this size.
 const MAX_LIST: usize = 8192;
-/// Searches fall back on a scan while more than 1/n of the nodes are holes, which are saved nodes
-/// whose vector no longer exists.
+/// Searches fall back to a full scan while more than `1 / HOLE_RATIO` of the nodes were loaded from
+/// a saved graph but no longer have a vector.
 const HOLE_RATIO: u64 = 20;
 
 impl Graph {
@@ -101,12 +101,13 @@ impl Graph {
         });
         let Some((place, kth)) = firsts.nth(k - 1) else { return false };
         if 2 * place >= found.len() {
-            // The farther half of the list tends to miss nodes, which is acceptable only if the
-            // client set `EF_RUNTIME` explicitly.
+            // Results in the farther half of the candidate list are unreliable. Accept them only if
+            // the client chose the list size with `EF_RUNTIME`.
             return shortlist.probe.effort.is_some();
         }
-        // Detect a search that stopped too early because its list filled up with vectors that are
-        // identical, or that differ by less than the typical quantization error.
+        // The search may have stopped too early if its candidate list filled up with
+        // near-duplicates. Check for vectors that differ by less than the typical quantization
+        // error.
         let bounds = shortlist.query.coarse_bounds(self.nodes().code(*kth.id()));
         let dimensions = self.nodes().coder.dimensions as f32;
         let error = (bounds.at_most - bounds.at_least) / dimensions.sqrt();

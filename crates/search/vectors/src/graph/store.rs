@@ -67,8 +67,8 @@ impl Store {
         self.record_comparisons(1);
         let separation =
             self.nodes.coder.construction_distance(self.nodes.code(a), self.nodes.code(b));
-        // Treat identical codes as points on a very short line. Otherwise pruning would keep only
-        // one of them and disconnect the rest.
+        // Give identical vectors a tiny artificial distance based on their node numbers. With a
+        // distance of zero, pruning would keep only one of them and disconnect the rest.
         separation.unwrap_or_else(|| (a.abs_diff(b) as f32).powi(2) * f32::MIN_POSITIVE)
     }
 

@@ -15,11 +15,11 @@ use super::store::GraphNodeState;
 const ENTRIES: u64 = 64;
 /// The number of edges that replace each edge of a removed node.
 const REPLACEMENTS: usize = 2;
-/// A sweep starts only when more than 1/n of the nodes are detached, because it has to read every
-/// edge.
+/// Freeing deleted nodes requires reading every edge, so it starts only once more than
+/// `1 / SWEEP_RATIO` of the nodes are waiting to be freed.
 const SWEEP_RATIO: u64 = 64;
-/// A graph counts as crowded once it has one dead node per this many live vectors, and at least
-/// `FEWEST_DEAD` in total.
+/// Deleted nodes need to be reclaimed once there is one for every this many live vectors, and at
+/// least `FEWEST_DEAD` in total.
 const DEAD_RATIO: usize = 16;
 const FEWEST_DEAD: usize = 256;
 /// A node is relinked if a sweep leaves it with fewer outgoing edges than this.
@@ -30,8 +30,8 @@ const MIN_OUTGOING: usize = 4;
 pub(super) struct Sweep {
     doomed: RoaringBitmap,
     next: u32,
-    /// The number of `doomed` nodes that are unclaimed leftovers of a saved graph, which searches
-    /// cannot traverse.
+    /// The number of `doomed` nodes that came from a saved graph but whose vectors were never
+    /// loaded. Searches cannot traverse them.
     pub holes: u64,
 }
 
@@ -156,8 +156,8 @@ impl Graph {
             sweep.next += 1;
             self.drop_dead_edges(node);
         } else if let Some(node) = sweep.doomed.max() {
-            // Unclaimed nodes can point to each other, so some still have incoming edges and must
-            // wait for the next sweep.
+            // Leftover nodes from a saved graph can point to each other. This one still has
+            // incoming edges, so it must wait for the next sweep.
             sweep.doomed.remove(node);
             store.edges.replace(node, &[]);
             if store.edges.in_degree(node) == 0 {

@@ -10,8 +10,8 @@ use parking_lot::Mutex;
 
 use super::{Client, Clients, ConnectionEvent};
 
-/// How long to back off after an attempt that evicted nobody, which happens when the memory belongs
-/// to clients that are exempt or already disconnecting.
+/// How long to wait after an eviction pass that disconnected no clients. This happens when the
+/// memory belongs to clients that are exempt or already disconnecting.
 const EVICTION_BACKOFF: Duration = Duration::from_millis(5);
 
 #[derive(Debug, Default)]

@@ -18,9 +18,10 @@ pub struct PushDelivery {
 
 #[derive(Clone, Debug)]
 pub enum PushContent {
-    /// A Pub/Sub message for the subscribers of `name`. `rest` holds the encoded channel and
-    /// payload, and is shared by all deliveries of the publication, so only the first delivery is
-    /// `charged` for its memory.
+    /// A Pub/Sub message for the subscribers of `name`.
+    ///
+    /// `rest` holds the encoded channel and payload. All deliveries of a message share it, so
+    /// `charged` is set only on the first one to avoid counting its memory twice.
     Message { kind: SubscriptionKind, name: Arc<[u8]>, rest: Arc<[u8]>, charged: bool },
     /// An encoded array of keys that the client must drop from its cache, or `None` to invalidate
     /// all keys.
@@ -30,7 +31,7 @@ pub enum PushContent {
     BrokenRedirection(ClientId),
     /// A line of `MONITOR` output, without the leading `+`.
     Line(Arc<[u8]>),
-    /// Messages whose recipients the worker has to find.
+    /// Pub/Sub messages without a recipient list. The worker looks up the subscribers itself.
     Unaddressed(Arc<UnaddressedMessages>),
 }
 

@@ -1,6 +1,8 @@
-//! Remembers the largest client buffers of the last seconds, so that a monitoring system that polls
-//! `INFO` also sees those that have been emptied since. Workers sample the sizes ten times a
-//! second, so a buffer that fills and empties between two samples is missed, as it is in Redis.
+//! Remembers the peak client buffer sizes of the last few seconds, so that a monitoring system
+//! polling `INFO` can see short spikes.
+//!
+//! Workers sample the sizes ten times a second. As in Redis, a buffer that fills and empties
+//! between two samples is missed.
 
 use std::time::Duration;
 

@@ -19,11 +19,12 @@ use aryavarth_os::process::thread_blocks_read;
 const SLOW_COMMAND_THRESHOLD: Duration = Duration::from_micros(100);
 /// How long a worker keeps checking that records are in memory after it has blocked on the disk.
 const RESIDENCY_CHECK_PERIOD: Duration = Duration::from_secs(2);
-/// Number of consecutive requests served entirely from memory after which a worker stops its
-/// residency checks early.
+/// After this many consecutive requests are served entirely from memory, a worker stops checking
+/// whether records are in memory before reading them.
 const MAX_RESIDENT: u32 = 10_000;
-/// Number of disk waits within `WINDOW` that enable residency checks. One is not enough, because
-/// opening a file can also read from the disk.
+/// After this many disk waits within `WINDOW`, a worker starts checking whether records are in
+/// memory before reading them. One wait is not enough, because opening a file can also read from
+/// the disk.
 const STRIKES: u8 = 3;
 const WINDOW: Duration = Duration::from_secs(1);
 
@@ -78,7 +79,8 @@ impl ColdReadDetector {
         }
     }
 
-    /// Records that a read needed the disk, which starts or extends the period of residency checks.
+    /// Records that a read needed the disk. For a while afterwards, the worker checks whether
+    /// records are in memory before reading them.
     pub fn record_miss(&self, now: Duration) {
         self.until.set(now + RESIDENCY_CHECK_PERIOD);
         self.resident.set(0);

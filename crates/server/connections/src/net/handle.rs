@@ -23,9 +23,10 @@ use crate::stats::PendingCommandStats;
 pub struct PeerCallState {
     /// Restricts which keys are visible to commands that operate on the whole keyspace.
     pub scope: Option<Box<KeyScope>>,
-    /// ID of the `WATCH` state, parked by an earlier call, that this session resumes.
+    /// ID of the `WATCH` state that an earlier call saved and that this session resumes.
     pub resumed_watch: Option<u64>,
-    /// ID under which the session's `WATCH` state is parked when the call finishes.
+    /// ID under which the session's `WATCH` state is saved when the call finishes, so that a later
+    /// call can resume it.
     pub parking: Option<u64>,
 }
 
@@ -116,8 +117,10 @@ impl WorkerHandle {
         running.min_by_key(|worker| worker.connections.load(Ordering::Relaxed))
     }
 
-    /// Queues a message and wakes the worker. If the worker has stopped, the message is dropped,
-    /// which closes any new connection in it and lets a peer node resend its requests.
+    /// Queues a message and wakes the worker.
+    ///
+    /// If the worker has stopped, the message is dropped. Dropping a new connection closes it, and
+    /// dropping a peer's requests lets that peer resend them.
     pub fn send(&self, message: WorkerMessage) {
         if let Some(inbox) = &mut *self.inbox.lock() {
             inbox.push(message);

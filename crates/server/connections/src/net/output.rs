@@ -48,7 +48,8 @@ const SHARING_THRESHOLD: usize = 16 << 10;
 /// replies.
 const INDEPENDENT: BatchId = BatchId { queue_id: QueueId::FIRST, number: BatchNumber(0) };
 
-/// A region of replies that depend on the same batch.
+/// A run of consecutive replies in the output buffer that are held back until the same batch
+/// completes.
 #[derive(Clone, Copy, Debug)]
 struct HeldRegion {
     start: usize,
@@ -72,7 +73,8 @@ impl HeldRegion {
 /// subscribers can see the publisher's earlier writes.
 #[derive(Debug)]
 struct PendingPublication {
-    /// The message is published once this many regions have been released in total.
+    /// The message is published once the output buffer's count of released reply groups reaches
+    /// this value.
     due: u64,
     /// Whether the message is part of a transaction that also writes, in which case it is dropped
     /// if that write fails.
@@ -91,7 +93,7 @@ pub struct OutputBuffer {
     /// when sent.
     shared: SharedOutputChunks,
     held: VecDeque<HeldRegion>,
-    /// Total number of reply regions released so far.
+    /// Total number of groups of held replies that have been released for sending so far.
     released: u64,
     /// The requests whose replies are still held, tracked to measure their latency.
     waits: ReplyLatencyTracker,
@@ -136,8 +138,7 @@ impl OutputBuffer {
         self.bytes.len() - self.written + self.shared.unsent_bytes()
     }
 
-    /// Returns the number of [`pending_bytes`](OutputBuffer::pending_bytes) bytes, excluding the
-    /// most recent reply.
+    /// Like [`pending_bytes`](OutputBuffer::pending_bytes), but excludes the most recent reply.
     #[inline]
     pub fn backlog_bytes(&self) -> usize {
         self.pending_bytes().saturating_sub(self.newest)
@@ -269,8 +270,7 @@ impl OutputBuffer {
         Some(next.publication)
     }
 
-    /// Returns the total number of regions that must be released before the most recent reply can
-    /// be sent.
+    /// Returns the value that `released` must reach before the most recent reply can be sent.
     #[inline]
     fn due(&self) -> u64 {
         self.released + self.held.len() as u64

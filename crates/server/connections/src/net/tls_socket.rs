@@ -114,9 +114,9 @@ impl TlsSocket {
     /// # Errors
     /// Returns `WouldBlock` if no bytes can be accepted yet.
     pub fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        // Flush buffered bytes first. If the TCP socket blocks, a readiness event will follow. A
-        // full TLS buffer alone must not cause `WouldBlock`, because no event would ever wake the
-        // connection.
+        // Flush the TLS session's buffer first, so that `WouldBlock` is returned only if the TCP
+        // socket itself is full. Otherwise no readiness event would follow, and the connection
+        // would never be woken.
         if self.session.is_handshaking() || !self.send()? {
             return Err(io::ErrorKind::WouldBlock.into());
         }

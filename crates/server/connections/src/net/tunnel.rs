@@ -140,8 +140,8 @@ impl TunnelLink {
     /// Processes a message from the other node. Returns `None` if the message is malformed or the
     /// link is closed.
     pub fn receive(self: &Arc<TunnelLink>, mut message: &[u8]) -> Option<LinkEvents> {
-        // Declare this before the lock guard so that it is dropped after it, because dropping a
-        // tunnel takes the same lock.
+        // Dropping a tunnel takes the link's lock, so this value must be dropped after the lock
+        // guard. Declaring it first ensures that.
         let mut received = LinkEvents::default();
         let mut state = self.state.lock();
         if state.is_closed {

@@ -17,7 +17,8 @@ const MAX_KEPT: usize = 128;
 /// A group of requests that were read together and whose replies are released together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestGroup {
-    /// The number of regions that must be released before the replies may be sent.
+    /// The replies can be sent once the output buffer's count of released reply groups reaches this
+    /// value.
     due: u64,
     /// The monotonic time at which the requests were read from the socket.
     pub read_at: Duration,
@@ -45,7 +46,8 @@ pub struct ReplyLatencyTracker {
 }
 
 impl ReplyLatencyTracker {
-    /// Adds a request whose reply can be sent once `due` output regions have been released.
+    /// Adds a request whose reply can be sent once the output buffer has released `due` groups of
+    /// replies.
     #[inline]
     pub fn add(&mut self, TimedRequest { kind, read_at }: TimedRequest, due: u64) {
         let (reads, writes) = match kind {
@@ -78,16 +80,16 @@ impl ReplyLatencyTracker {
         }
     }
 
-    /// Removes and returns the oldest group of requests if its replies can be sent, given that
-    /// `released` output regions have been released.
+    /// Removes and returns the oldest group of requests if its replies can be sent. `released` is
+    /// the number of reply groups that the output buffer has released.
     #[inline]
     pub fn pop_answered_requests(&mut self, released: u64) -> Option<RequestGroup> {
         let is_due = self.requests.front()?.due <= released;
         if is_due { self.requests.pop_front() } else { None }
     }
 
-    /// Removes and returns the oldest slow log candidate if its reply can be sent, given that
-    /// `released` output regions have been released.
+    /// Removes and returns the oldest slow log candidate if its reply can be sent. `released` is
+    /// the number of reply groups that the output buffer has released.
     #[inline]
     pub fn next_slowlog_candidate(&mut self, released: u64) -> Option<SlowlogCandidate> {
         let is_due = self.writes.front()?.due <= released;

@@ -24,8 +24,8 @@ use super::{Notifier, SHORT_BACKLOG};
 use crate::clients::message::{PushContent, UnaddressedMessages};
 use crate::clients::{Publication, PushDelivery, SubscriptionKind};
 
-/// Number of recipients after which resolving the recipients of further events is left to the
-/// workers.
+/// Maximum number of event recipients that the publishing thread looks up itself. The workers look
+/// up the recipients of any further events.
 const ADDRESSED_AT_ONCE: usize = 4096;
 /// Size in bytes of the chunks in which deferred events are sent to the workers and freed.
 const DEFERRED_TOGETHER: usize = 256 << 10;

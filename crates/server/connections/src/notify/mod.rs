@@ -86,12 +86,13 @@ pub struct Notifier {
     backlog: AtomicUsize,
     /// The client memory account, to which the message backlog is charged.
     memory: Arc<ClientMemory>,
-    /// Serializes deciding whether all writes must be observed with applying that decision.
+    /// Held while deciding whether all writes must be observed and applying the result, so that a
+    /// stale decision cannot overwrite a newer one.
     switching: Mutex<()>,
     /// The shards that this node led at the last check, each with the term of that leadership.
     led: Mutex<Option<Vec<(ShardId, Term)>>>,
-    /// Keys whose expiration, or that of their fields, has yet to be described as a change. Only
-    /// collected while change descriptions are enabled.
+    /// Keys that have expired, or have expired fields, and still need a `DEL` or `HDEL` sent to
+    /// replicas and the change stream. Collected only while one of those is enabled.
     expired_keys: Mutex<Vec<QualifiedKey>>,
 }
 
@@ -148,13 +149,14 @@ impl Notifier {
     }
 
     /// Turns observation of all writes on or off, depending on whether keyspace events, key
-    /// tracking or change descriptions need it. Call this whenever one of them changes.
+    /// tracking, replication or the change stream need it. Call this whenever one of these features
+    /// is enabled or disabled.
     pub fn update_write_observation(&self) {
         // Without the lock, an outdated decision could be applied last.
         let _switching = self.switching.lock();
         let events = self.events();
-        // Expiring hash fields raise `HASH` events, and a `GENERIC` event when the last one goes,
-        // so those classes need expiration tracking too.
+        // An expiring hash field raises a `HASH` event, and the last field also raises a `GENERIC`
+        // one, so these event classes need expiration tracking too.
         let classes = [KeyEvents::EXPIRED, KeyEvents::HASH, KeyEvents::GENERIC];
         let describes = self.observed.wants_descriptions();
         let is_on = describes
@@ -253,8 +255,8 @@ impl Notifier {
         !self.expired_keys.lock().is_empty()
     }
 
-    /// Takes up to `most` keys whose expiration, or that of their fields, has yet to be described
-    /// as a change.
+    /// Takes up to `most` keys that still need a `DEL` or `HDEL` sent to replicas and the change
+    /// stream because of an expiration.
     pub(crate) fn take_expired_keys(&self, most: usize) -> Vec<QualifiedKey> {
         let mut keys = self.expired_keys.lock();
         match keys.len().checked_sub(most) {
@@ -275,7 +277,8 @@ impl Notifier {
         self.deadlines.scan((&self.store, &self.databases), order, is_covered, late);
     }
 
-    /// Records that a key or some of its fields have expired, if change descriptions are enabled.
+    /// Records that a key or some of its fields have expired, if replicas or the change stream need
+    /// to be told.
     pub fn record_expired(&self, keyspace: KeyspaceNumber, key: &[u8]) {
         if self.observed.wants_descriptions() {
             self.expired_keys.lock().push((keyspace, key.into()));

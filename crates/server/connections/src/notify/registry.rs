@@ -20,7 +20,8 @@ use crate::clients::{Client, ClientId, Publication, PushDelivery, SubscriptionKi
 #[derive(Default)]
 pub struct SubscriberRegistry {
     tables: [RwLock<HashMap<Arc<[u8]>, Subscribers>>; SubscriptionKind::COUNT],
-    /// The prefix index of subscribed patterns. Acquire this lock after that of the pattern table.
+    /// An index of the subscribed patterns by prefix. To hold both locks, lock the pattern table
+    /// first and this index second.
     prefixes: RwLock<PatternPrefixIndex>,
     /// Sequence number of the most recent subscription.
     newest: AtomicU64,
@@ -65,8 +66,9 @@ impl SubscriberFilter {
     pub const ALL: SubscriberFilter = SubscriberFilter { worker: None, newest: u64::MAX };
 }
 
-/// An incremental search for the patterns that match a channel. It runs in bounded steps because
-/// clients control both inputs and can make matching expensive.
+/// An incremental search for the Pub/Sub patterns that match a channel. Clients choose both the
+/// patterns and the channel name, and so can make matching expensive. The search therefore runs in
+/// bounded steps.
 #[derive(Debug, Default)]
 pub struct PatternSearch {
     matched: Vec<Arc<Pattern>>,
@@ -156,8 +158,8 @@ impl SubscriberRegistry {
         self.match_briefly(channel, &mut matching).is_none().then_some(matching)
     }
 
-    /// Continues a pattern search for about a millisecond, plus one more pattern of any cost.
-    /// Returns `Break` when the search is complete.
+    /// Continues a pattern search for about a millisecond, and then compares one more pattern,
+    /// however long that comparison takes. Returns `Break` when the search is complete.
     pub fn continue_matching(
         &self,
         channel: &[u8],

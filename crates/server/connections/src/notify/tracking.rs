@@ -37,8 +37,8 @@ const MAX_KEYS: usize = 4096;
 const MEMORY_OF_KEY: usize = 256;
 /// Slack, in bytes, allowed for keys that are retained or copied unnecessarily.
 const SPARE: usize = 1 << 20;
-/// Maximum number of times that a batch's keys are copied for different prefixes. Beyond that,
-/// clients are told to invalidate all keys instead.
+/// Maximum number of times that the keys of a write batch are copied into invalidation messages for
+/// different prefixes. Beyond this limit, clients are told to invalidate their whole cache instead.
 const MAX_COPIES: usize = 4;
 
 /// A range of prefixes.
@@ -309,8 +309,9 @@ impl KeyTracking {
     }
 }
 
-/// Counts the writes to each key in a batch, in total and per `NOLOOP` client. The counts are built
-/// in a single pass because the write queue is locked during invalidation.
+/// The number of writes to each key in a batch, in total and per `NOLOOP` client. Invalidation
+/// holds the write queue's lock and must be fast, so the counts are computed once, in a single
+/// pass.
 struct Writes<'k> {
     by_key: HashMap<&'k [u8], usize>,
     /// Number of writes to each key by each `NOLOOP` client.

@@ -40,8 +40,8 @@ impl ShardDump {
         ShardDump { release: Some(release), parts, shards_left: shards }
     }
 
-    /// Resumes the writes that the dump has paused. If they had already resumed,
-    /// [`next_part`](Self::next_part) will fail.
+    /// Resumes the writes that the dump has paused. If the pause had already ended before this
+    /// call, [`next_part`](Self::next_part) will fail.
     pub fn resume_writes(&mut self) {
         if let Some(release) = self.release.take() {
             let _ = release.send(());

@@ -82,12 +82,12 @@ impl SessionHandover {
         })
     }
 
-    /// Authenticates the client on the leader. Returns `None` if it should start out like a new
-    /// connection.
+    /// Authenticates a handed-over client on the leader. Returns `None` if the client should start
+    /// with the same login as a new connection.
     ///
     /// # Errors
-    /// Fails if that would escalate the client's privileges, because it has no valid login and the
-    /// leader does not require one.
+    /// Fails if the client has no valid login and the leader requires none, because treating it as
+    /// a new connection would then escalate its privileges.
     pub fn log_in(&self, acl: &AclStore) -> Result<Option<Login>, &'static str> {
         let login = self
             .login

@@ -17,7 +17,7 @@ pub struct BlockedOnKeys {
     /// The write queue that owns the awaited keys.
     pub queue_id: QueueId,
     pub waiter: Arc<Waiter>,
-    /// The shard leadership under which the command blocked.
+    /// The shard leadership that this node held when the command blocked.
     pub needed: NeededLeadership,
     /// Memory used by the blocked command, in bytes.
     pub(super) memory: usize,
@@ -52,7 +52,8 @@ impl WaitingSession {
     /// session belongs to another worker.
     pub fn to_temporary_session(&self) -> Session {
         let mut session = Session::new(Arc::clone(&self.client), self.login.clone());
-        // Act as a forwarding node so that the reply is produced in full.
+        // Mark the request as coming from a forwarding node, because such requests always get their
+        // complete reply at once.
         session.sender = RequestOrigin::ForwardingNode;
         (session.protocol, session.database) = (self.protocol, self.database);
         session.receiver = self.tracking.map(PushState::only_tracking);

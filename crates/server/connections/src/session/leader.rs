@@ -60,8 +60,8 @@ impl Session {
         }
     }
 
-    /// Returns whether the session can move to the leader, which requires that it is not bound to
-    /// this node and has no state that a handover would lose.
+    /// Returns whether this follower can hand the session over to the leader. The session must not
+    /// be bound to this node, and must have no state that the handover would lose.
     pub fn can_be_handed_over(&self) -> bool {
         let has_state =
             self.receives_push_messages() || self.is_in_transaction() || !self.watched.is_empty();

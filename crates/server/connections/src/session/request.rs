@@ -22,10 +22,12 @@ pub enum ReplyMode {
     Skip,
 }
 
-/// The reply mode saved at the start of a request, which [`Session::repeat_request`] restores.
+/// A copy of the `CLIENT REPLY` mode from the start of a request. [`Session::repeat_request`]
+/// restores the mode if the request is retried.
 pub struct SavedReplyMode(ReplyMode);
 
-/// The sender saved before a script calls a command, which [`Session::end_script_call`] restores.
+/// The session's request origin, saved while a script calls a command. [`Session::end_script_call`]
+/// restores it.
 #[must_use]
 pub struct ScriptCall(RequestOrigin);
 
@@ -124,11 +126,11 @@ impl Session {
         }
     }
 
-    /// Handles a reply that was discarded for being too long by disconnecting the client, as Redis
-    /// does. Commands that have written are rolled back instead.
+    /// Disconnects the client after an oversized reply was discarded, as Redis does. This is not
+    /// used for commands that wrote data, which are rolled back instead.
     ///
     /// # Errors
-    /// Fails instead of disconnecting if the reply is awaited by another node.
+    /// Returns an error instead of disconnecting if another node is waiting for the reply.
     pub fn handle_oversized_reply(&mut self) -> CommandResult {
         if self.sender != RequestOrigin::Client {
             return Err(LONG_REPLY);

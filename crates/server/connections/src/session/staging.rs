@@ -1,5 +1,6 @@
-//! A connection's or thread's claim on the staging databases, into which the server's `replacement`
-//! module loads a new dataset.
+//! Tracks a new dataset while it is being loaded into the staging databases, before it replaces the
+//! current data. The server's `replacement` module does the loading on behalf of a connection or
+//! thread.
 
 use std::ops::Deref;
 use std::sync::Arc;

@@ -9,8 +9,8 @@ use aryavarth::Term;
 use aryavarth_keyspace::handles::tally::RequestEventTally;
 use aryavarth_topology::ShardId;
 
-/// Maximum number of disk fetch rounds per request. Several may be needed, because each attempt
-/// only discovers the cache misses that do not depend on other missing records.
+/// Maximum number of times that records are fetched from disk for one request. A request may need
+/// several fetches, because reading one record can reveal that it needs another.
 const MAX_FETCHES: u8 = 32;
 
 /// The shard leadership that must still hold for a command to run.
@@ -37,8 +37,8 @@ pub struct ShardLeadershipTerm {
 pub struct CommandWaitState {
     /// The time at which the command started waiting for a leader.
     since: Option<Duration>,
-    /// The route change counter as of the session's last wait for a leader, which may belong to an
-    /// earlier command.
+    /// The number of routing changes that had occurred when this session last waited for a leader.
+    /// The value persists between commands.
     route_changes: u32,
     /// The leadership confirmation that the command has requested, if any.
     confirmation: Option<Arc<LeadershipConfirmation>>,
@@ -141,7 +141,8 @@ impl CommandWaitState {
         self.fetches > 0
     }
 
-    /// Uses up the fetch attempts, so that the command's next run is allowed to block on the disk.
+    /// Lets the command's next attempt block on disk reads, by marking its background fetches as
+    /// exhausted.
     pub fn allow_blocking_reads(&mut self) {
         self.fetches = MAX_FETCHES;
     }

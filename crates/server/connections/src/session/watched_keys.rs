@@ -32,8 +32,8 @@ pub struct WatchTicket {
     pub number: u64,
 }
 
-/// A client's ticket for a remote watch, shared with the task that forwards its `WATCH`. It is
-/// empty if the watch has been lost.
+/// A handle to the `WATCH` state that another node holds for this client. It is shared with the
+/// task that forwards the `WATCH`, and is empty if that state has been lost.
 #[derive(Clone, Debug, Default)]
 pub struct RemoteWatch(Arc<Mutex<Option<WatchTicket>>>);
 
@@ -51,8 +51,8 @@ pub struct WatchedKeys {
     first_end: Option<UnixMillis>,
     /// Set if another node watches keys for this client.
     remote: Option<RemoteWatch>,
-    /// For a session that serves another node, the ID under which the watch is parked so that it
-    /// outlives the session.
+    /// The ID under which the `WATCH` state is saved when the session closes, so that a later
+    /// session can resume it. Only set for sessions that serve requests from another node.
     parking: Option<u64>,
 }
 
@@ -77,7 +77,8 @@ impl WatchedKeys {
         self.remote.is_some()
     }
 
-    /// Takes the ticket for the remote watch, if any. The caller must either use or release it.
+    /// Takes the ticket that identifies this client's `WATCH` state on another node, if any. The
+    /// caller must either use or release that state.
     pub fn take_ticket(&self) -> Option<WatchTicket> {
         self.remote.as_ref()?.0.lock().take()
     }
@@ -147,7 +148,8 @@ impl Session {
         self.client.watched.store(self.watched.len(), Ordering::Relaxed);
     }
 
-    /// Arranges for the watch to be parked under the ID `number` when this session closes.
+    /// Arranges for the `WATCH` state to be saved under the ID `number` when this session closes,
+    /// so that a later session can resume it.
     pub fn park_watch_as(&mut self, number: u64) {
         self.watched.parking = Some(number);
     }
@@ -167,8 +169,8 @@ impl Session {
 
     /// Records that another node is watching `keys`, which must not be empty.
     pub fn watch_remotely(&mut self, keys: Args<'_>, queue_id: QueueId) -> RemoteWatch {
-        // This node cannot see writes to these keys, so raise the flag to prevent the transaction
-        // from running here.
+        // This node cannot see writes to remotely watched keys. Mark them as modified, so that the
+        // transaction cannot run locally.
         self.watch_flag.raise();
         self.client.watched.fetch_add(keys.len(), Ordering::Relaxed);
         self.watched.insert_remote(self.database, keys, queue_id)

@@ -25,7 +25,8 @@ const FLUSH_INTERVAL: Duration = Duration::from_millis(1);
 /// [`flush`] gives up after this many consecutive checks find that no further line has been
 /// written.
 const FLUSH_CHECKS_WITHOUT_PROGRESS: u32 = 1_000;
-/// [`flush`] gives up after this many checks even if the reader is only slow.
+/// Maximum number of times that [`flush`] polls the queue, even if the log is still making slow
+/// progress.
 const FLUSH_CHECKS: u32 = 5_000;
 
 struct Entry {

@@ -169,8 +169,8 @@ pub(crate) fn cluster_problem(cluster: &ClusterHandle) -> Option<String> {
     let leaderless: Vec<String> = cluster
         .shards
         .groups()
-        // Ignore the meta group while it can have a leader, because clients are unaffected by its
-        // elections or by a broken link to its leader.
+        // Ignore the meta group as long as a quorum of its members is reachable. Clients are not
+        // affected if it holds an election, or if this node cannot reach its leader.
         .filter(|(shard, _)| *shard != META_GROUP || !view.has_reachable_quorum(META_GROUP))
         .filter(|(_, group)| !cluster.has_live_leader(group))
         .map(|(shard, _)| shard.to_string())

@@ -19,7 +19,8 @@ use crate::server::Server;
 
 const ONLY_SHARD: ShardId = ShardId(1);
 const FOREVER: Duration = Duration::from_secs(u32::MAX as u64);
-/// A schedule that leaves periodic full backups and the removal of old ones to the next start.
+/// The backup schedule used at shutdown. It takes a full backup only if one is missing, and defers
+/// periodic backups and cleanup until the next startup.
 const ONLY_IF_MISSING: BackupSchedule = BackupSchedule { every: FOREVER, keep: FOREVER };
 
 /// Uploads the remaining changes, and a full backup if they could not be restored without one.
@@ -29,7 +30,7 @@ pub(super) fn run(destination: &BackupDestination, server: &Server, mut logs: Lo
     }
     let mut progress = ship(destination, server, &mut logs)?;
     if progress.check_at.is_none() {
-        // The round has only begun a new history.
+        // The first attempt only started a new backup history, so try again to upload the changes.
         progress = ship(destination, server, &mut logs)?;
     }
     if progress.has_full {
@@ -44,13 +45,14 @@ pub(super) fn run(destination: &BackupDestination, server: &Server, mut logs: Lo
     ship(destination, server, &mut logs).map(drop)
 }
 
-/// Writes one part of the log, and returns the resulting progress.
+/// Uploads the next part of the change log, and returns the resulting backup progress.
 fn ship(
     destination: &BackupDestination,
     server: &Server,
     logs: &mut Logs,
 ) -> Result<ShardProgress> {
-    // A part covers only the milliseconds that have ended.
+    // An upload excludes changes from the current millisecond, so wait for the clock to advance
+    // past the last write.
     std::thread::sleep(Duration::from_millis(2));
     logs.make_due(ONLY_SHARD);
     logs.ship_due(destination, server);

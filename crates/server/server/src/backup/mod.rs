@@ -40,7 +40,8 @@ pub(crate) const RESTORE_SETTINGS: [&str; 3] =
     ["databases", "max-key-length", "script-memory-limit"];
 /// Interval at which the backup threads poll for new work.
 const TICK: Duration = Duration::from_millis(100);
-/// How long the background threads, and then each request of the final round, may delay a shutdown.
+/// How long the backup threads may delay a shutdown. The same limit then applies to each storage
+/// request of the final upload.
 const GRACE: Duration = Duration::from_secs(5);
 /// Maximum time between two checks of a shard's full backups, in milliseconds.
 const CHECK_INTERVAL: u64 = 3_600_000;
@@ -123,16 +124,18 @@ pub(crate) struct Threads {
 }
 
 impl Threads {
-    /// Joins the threads and runs the [`final_round`]. Must be called after the last reply to a
-    /// client, and before the committer stops.
+    /// Waits for the backup threads to exit, and then uploads the remaining changes (see
+    /// [`final_round`]). Must be called after the last reply to a client, and before the committer
+    /// stops.
     ///
     /// # Errors
-    /// If the backup of a single server may lack acknowledged writes.
+    /// Fails if a standalone server's backup may be missing acknowledged writes.
     pub fn finish(self, server: &Server) -> Result<()> {
         self.fulls.join().expect("the thread does not panic");
         let logs = self.logs.join().expect("the thread does not panic");
-        // In a cluster, the next leaders continue. During the first load, no write was
-        // acknowledged.
+        // A final upload is unnecessary in a cluster, where the next leaders continue the backup.
+        // It is also unnecessary during the initial data load, when no write has been acknowledged
+        // yet.
         let is_first_load = server.loading.is_active() && !server.loading.is_replacing();
         if server.cluster.is_some() || is_first_load {
             return Ok(());

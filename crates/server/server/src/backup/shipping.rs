@@ -30,7 +30,7 @@ struct Shipping {
     is_failing: bool,
 }
 
-/// The logs of all shards that this server has led.
+/// The change log upload state of every shard that this server has led.
 #[derive(Default)]
 pub(super) struct Logs {
     shards: BTreeMap<ShardId, Shipping>,
@@ -38,12 +38,13 @@ pub(super) struct Logs {
 }
 
 impl Logs {
-    /// Makes the next part of a shard's log due immediately.
+    /// Schedules the next upload of a shard's change log to run immediately.
     pub fn make_due(&mut self, shard: ShardId) {
         self.shards.entry(shard).or_default().due = Duration::ZERO;
     }
 
-    /// Writes the parts that are due. Failures are recorded in the progress of their shards.
+    /// Uploads the change log of each shard that is due. A failure is recorded in that shard's
+    /// backup progress.
     pub fn ship_due(&mut self, destination: &BackupDestination, server: &Server) {
         for shard in LedShard::currently_led(server) {
             let shipping = self.shards.entry(shard.id).or_default();
@@ -60,14 +61,15 @@ impl Logs {
     }
 }
 
-/// Writes the logs until a shutdown is requested, and returns their state for the final round.
+/// Uploads change logs until a shutdown is requested, and returns the state needed for the final
+/// upload.
 pub(super) fn write_logs(destination: &BackupDestination, server: &Server) -> Logs {
     let mut logs = Logs::default();
     let mut known_catalog = None;
     while !server.data.shutdown().is_requested_within(TICK) {
         forget_lost_shards(&server.backups, server.cluster.as_deref());
-        // Function libraries are timestamped with the log part that carries them, so upload
-        // immediately when the catalog changes.
+        // Upload immediately when the catalog changes, because the backup dates a change to the
+        // function libraries by the upload that contains it.
         let catalog = server.catalog.current_catalog(&server.data).ok();
         if catalog.as_ref().map(Arc::as_ptr) != known_catalog.as_ref().map(Arc::as_ptr) {
             logs.make_due(ShardId(1));

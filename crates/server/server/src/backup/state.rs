@@ -36,8 +36,8 @@ pub(crate) struct ShardProgress {
     pub has_full: bool,
     /// When the full backups should next be checked, or `None` while the log is not being shipped.
     pub check_at: Option<u64>,
-    /// Changes whenever a gap may have appeared in the log, which invalidates any check that
-    /// started earlier.
+    /// A counter that changes whenever a gap may have appeared in the uploaded log. A full backup
+    /// check that started under an older value is invalid.
     pub round: u64,
 }
 

@@ -54,8 +54,8 @@ pub(crate) fn apply_cluster_config(server: &Server, topology: &Topology) {
             server.warn_of_overridden_users();
         }
     }
-    // Do not save for the first topology, which dates from before the restart, because the ACL file
-    // may have been edited since.
+    // Do not rewrite the ACL file for the first topology after startup. That topology predates the
+    // restart, and the file may have been edited since.
     if !is_first
         && new.users_saved > old.users_saved
         && let Some(path) = &server.config.snapshot().aclfile

@@ -53,8 +53,8 @@ impl ChangeAuthor {
         ChangeAuthor { client, login, database: session.database(), command }
     }
 
-    /// Rechecks the author's permission, because a partitioned node may have admitted the command
-    /// based on stale users.
+    /// Checks again that the requesting client may make this change, because a partitioned node may
+    /// have accepted the command using outdated ACL rules.
     fn check(&self, acl: &AclStore, replicated: Option<&ReplicatedServerState>) -> CommandResult {
         let mut login = self.login.clone();
         if revocation::is_revoked(acl, replicated, &self.client, &mut login) {

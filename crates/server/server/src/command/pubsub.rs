@@ -258,8 +258,8 @@ fn begin(
     kind: SubscriptionKind,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    // Reserve the memory now, because the connection only accounts for new subscriptions after its
-    // current turn.
+    // Reserve memory for the subscriptions now, because the connection only updates its memory
+    // accounting after processing the current batch of requests.
     if !cx
         .turn
         .unit
@@ -358,9 +358,9 @@ fn build_message(
     message
 }
 
-/// Prepares for pattern matching that is too slow for a worker, by moving a script or transaction
-/// to another thread. Returns a function that checks between comparisons whether to continue for
-/// this client.
+/// Moves a running script or transaction to another thread, ahead of pattern matching that would
+/// stall the worker. Returns a callback that checks, between patterns, whether matching should
+/// continue.
 fn expect_comparisons(
     cx: &mut ServerContext<'_, '_>,
 ) -> Result<impl Fn() -> CommandResult + use<>, CommandError> {

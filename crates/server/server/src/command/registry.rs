@@ -435,8 +435,8 @@ mod tests {
     #[test]
     fn no_command_is_absent() {
         assert!(commands().all(|command| missing_feature(command.name.as_bytes()).is_none()));
-        // An ACL rule that denies a command would have no effect if that command were also listed
-        // as absent.
+        // No implemented command may also be on the list of unsupported commands, because an ACL
+        // rule that denies it would then have no effect.
         assert!(all().all(|it| !aryavarth_acl::spec::absent::names_unsupported_command(
             it.full_name.as_bytes(),
             specs()

@@ -164,8 +164,8 @@ fn wait_for_disks(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     if cx.mode == CommandMode::Transaction {
-        // Report the local copy as not synced. Only a sync could confirm that this node is part of
-        // the quorum that synced the writes, and a transaction cannot wait for one.
+        // Report the local log as not synced. A quorum has synced the writes, but this node may not
+        // be part of it, and a transaction cannot wait for a local sync.
         answer(
             reply,
             false,

@@ -100,8 +100,8 @@ fn swap_keyspaces(
     primary.feed.replicate_as(std::slice::from_ref(description), || {
         let Some(stream) = data.change_stream() else {
             if data.may_have_change_stream() {
-                // Remove the change stream's head, so that a later run with `changes-keep` enabled
-                // reports a gap.
+                // Delete the record of the change stream's latest position, so that consumers see a
+                // gap if the server is later restarted with `changes-keep` enabled.
                 let proposed =
                     data.lock_queue(QueueId::FIRST).propose_change_stream_head(Vec::new());
                 data.await_commit(proposed)?;

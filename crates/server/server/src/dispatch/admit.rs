@@ -110,8 +110,8 @@ impl RequestExecutor<'_> {
             return Ok(());
         }
         let is_refusable = any_command(session, (spec, args), |it| self.is_refusable(it));
-        // A script without flags also waits for eviction, but its commands are rejected
-        // individually rather than up front.
+        // A script that declares no flags also waits for eviction. If memory is still short, the
+        // commands that it calls are rejected individually, rather than the script as a whole.
         let may_store =
             is_refusable || any_command(session, (spec, args), |(it, _)| it.runs_writing_script());
         if !may_store {

@@ -94,9 +94,11 @@ impl RoutedRequest<'_, '_> {
     }
 }
 
-/// Wraps a read-only job so that its reply is sent only if this node is still the leader when it
-/// finishes. Jobs that write check before proposing instead, because a commit stays valid after a
-/// failover.
+/// Wraps a read-only job so that its reply is sent only if this node is still the leader when the
+/// job finishes.
+///
+/// Jobs that write do not need this wrapper. They check the leadership before proposing, and a
+/// committed write stays valid after a failover.
 pub(crate) fn with_leadership_check(needed: NeededLeadership, job: Job) -> Job {
     let NeededLeadership::Of(leading) = needed else { return job };
     Box::new(move |server, reply| {

@@ -74,8 +74,9 @@ impl RequestExecutor<'_> {
         data.client_memory().release_reply_charge(&reply);
         let depends = context.call.depends;
         let after = match context.after {
-            // An administrative transaction must not pin the key view, because it may itself wait
-            // for a dataset replacement to finish.
+            // A dataset replacement waits for every job that has pinned a view of the keys. An
+            // administrative transaction may itself wait for the replacement, so pinning its view
+            // could deadlock.
             Some(DeferredWork::Job(job)) if !matches!(class, Some(JobClass::Administration)) => {
                 Some(DeferredWork::Job(self.pin_view(session, spec, job)))
             }
@@ -86,8 +87,8 @@ impl RequestExecutor<'_> {
             self.discard_run(session, output, start);
             return Err(prepare_retry(needs, session).into());
         }
-        // Only readers need to recheck their key view, because a dataset replacement cannot advance
-        // while a writer holds its queue lock.
+        // Only readers need to check whether a dataset replacement has moved their keys. A writer
+        // holds its queue's lock, which keeps the replacement from advancing.
         if !place.is_writer
             && !matches!(after, Some(DeferredWork::Task))
             && self.has_outdated_view(session, spec)
@@ -136,8 +137,8 @@ impl RequestExecutor<'_> {
             self.access.read_from(ReadSource::Leader(leading.term));
         }
         self.serve_waiters();
-        // The time and the database are read under the lock of the queue, because other writes or
-        // `SWAPDB` may have run while this command waited for it.
+        // Read the current time and resolve the database only after locking the queue, because
+        // other writes or a `SWAPDB` may have run while this command waited for the lock.
         self.access.begin_run(session.database(), session.wait_state().event_tally());
         session.client().record_command(spec.id);
         if place.is_attempt {

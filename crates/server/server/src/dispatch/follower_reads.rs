@@ -39,8 +39,9 @@ impl RoutedRequest<'_, '_> {
             _ => self.server.config.snapshot().replica_max_staleness.0,
         };
         let local = cluster.shards.get(shard);
-        // While the dataset is being replaced, the key view is correct only if the replica has
-        // caught up since that view took effect.
+        // During a dataset replacement, each phase changes where keys are looked up. The replica
+        // can only serve the read if it has caught up with the leader since the current phase
+        // began.
         let view_age = self.server.loading.views.age();
         let age = local.staleness();
         let is_fresh = age.is_some_and(|age| age <= most.min(view_age));

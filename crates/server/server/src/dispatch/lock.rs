@@ -129,16 +129,16 @@ impl RequestExecutor<'_> {
         if let Some(until) = self.paused_until(session, spec) {
             return Err(Wait::Pause(until).into());
         }
-        // Reject the write if `REPLICAOF` has run since admission. The server may keep its dataset,
-        // which must still match its replication offset.
+        // Reject the write if the server has become a replica since the request was admitted. A
+        // replica may keep its dataset, so the data must continue to match its replication offset.
         if spec.flags.contains(Flags::WRITE) {
             server.check_writable(session.request_origin())?;
         }
         Ok(())
     }
 
-    /// Locks a queue and checks that it can accept the write now. If the request must wait, the
-    /// turn ends, which releases the lock.
+    /// Locks a write queue and checks that it can accept the write now. If the request has to wait,
+    /// the lock is released when the worker moves on to another connection.
     #[inline(always)]
     fn lock_queue(
         &mut self,
@@ -201,7 +201,8 @@ impl RequestExecutor<'_> {
         }
         let queue_id = data.queue_for_lazy_key(|| args.get(spec.keys(&args).next()?));
         debug_assert!(
-            // In a cluster, a shard may be split between the two lookups.
+            // This check is skipped in a cluster, where a concurrent shard split can change which
+            // queue owns a key.
             self.server.cluster.is_some()
                 || spec.keys(&args).all(|key| data.queue_of(&args[key]) == queue_id),
             "all keys of a command are in one queue"

@@ -87,9 +87,9 @@ impl RequestExecutor<'_> {
         spec: &RegisteredCommand,
         view: KeyView,
     ) -> Result<(), HaltReason> {
-        // The nodes learn of the commit at different times. None of them may show the new data
-        // while the leader of another shard, or the next leader of this one, could still show the
-        // old data.
+        // Nodes learn that a dataset replacement has committed at different times. No node may
+        // serve the new data while another current or future shard leader could still serve the old
+        // data.
         let is_unannounced = view == KeyView::Staged
             && self.server.cluster.is_some()
             && self.server.loading.views.age() < PROPAGATION_DELAY;
@@ -106,16 +106,16 @@ impl RequestExecutor<'_> {
         }
     }
 
-    /// Returns whether the view has changed since the request was admitted, so that the request
-    /// must start again.
+    /// Returns whether a dataset replacement has changed where keys are looked up since the request
+    /// was admitted. If so, the request must be retried.
     #[inline(always)]
     pub(super) fn has_outdated_view(&self, session: &Session, spec: &RegisteredCommand) -> bool {
         self.server.loading.views.current_view() != self.access.view()
             && dependency(session, spec) != Dependency::None
     }
 
-    /// Wraps the job of a request, so that the view of the request stays valid until the job has
-    /// ended.
+    /// Wraps a background job so that a dataset replacement cannot move keys out of the job's view
+    /// until the job has finished.
     #[cold]
     pub(super) fn pin_view(&self, session: &Session, spec: &RegisteredCommand, job: Job) -> Job {
         if dependency(session, spec) == Dependency::None {

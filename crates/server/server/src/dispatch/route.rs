@@ -107,8 +107,8 @@ impl RequestExecutor<'_> {
     }
 }
 
-/// A request for a known command. Its methods decide which node answers it, forward it, and confirm
-/// the leadership after its evaluation.
+/// A request whose command has been resolved. Its methods choose the node that serves the request,
+/// forward the request if necessary, and confirm leadership after it has run.
 pub(super) struct RoutedRequest<'r, 's> {
     pub turn: &'r mut RequestExecutor<'s>,
     pub server: &'s Arc<Server>,
@@ -278,8 +278,8 @@ impl<'r, 's> RoutedRequest<'r, 's> {
             _ => !self.session.is_in_transaction() && self.spec.is_about_all_keys,
         };
         is_about_all
-            // For one part of a cluster-wide command, the requesting node checks which shards were
-            // covered.
+            // Skip this check when serving part of a cluster-wide command, because the coordinating
+            // node verifies that all shards were covered.
             && self.session.client().flags().limited_scope().is_none()
             && is_of_leaders
             && (KeyScope::leads_unavailable_shard(&self.server.data)
@@ -443,7 +443,8 @@ fn may_read_repeatedly(spec: &RegisteredCommand) -> bool {
     spec.categories.contains(Categories::SCRIPTING)
 }
 
-/// Retries the command when a route changes, or refuses it if it has no [time left](time_left).
+/// Schedules a retry of the command for when the routing changes, or rejects the command if its
+/// [timeout has expired](time_left).
 #[cold]
 pub(super) fn wait_for_route(server: &Server, session: &mut Session) -> Route {
     match time_left(server, session) {
@@ -472,8 +473,10 @@ fn time_left(server: &Server, session: &mut Session) -> Option<Duration> {
     server.timing().scale(LEADER_TIMEOUT).checked_sub(waited).filter(|left| !left.is_zero())
 }
 
-/// Waits until the routes differ from those seen at the session's previous wait. Using that older
-/// baseline may cost one extra attempt, but requests that never wait do not have to read the change
+/// Waits until the cluster's routing has changed.
+///
+/// Changes are counted from the session's previous wait, not from the start of this request. This
+/// can cause one unnecessary retry, but saves requests that never wait from reading the change
 /// counter.
 pub(super) fn await_route_change(server: &Server, session: &mut Session, left: Duration) -> Route {
     let count =

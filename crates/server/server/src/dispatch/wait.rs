@@ -41,13 +41,15 @@ pub enum Wait {
     Tunnel,
     /// The client has too many unsent replies, and must read some of them first.
     Output,
-    /// Another thread has locked the request's keys or is proposing a large batch, or clients
-    /// blocked on those keys must be served first. Progress in any of these increments a counter,
-    /// whose last observed value is `changes`.
+    /// Waits for the request's keys to become available. Another thread may have locked them or be
+    /// proposing a large batch, or clients blocked on them may have to be served first.
+    ///
+    /// A counter is incremented whenever one of these conditions changes, and `changes` is its last
+    /// observed value.
     Lock { changes: u64 },
-    /// The queue contains too many uncommitted writes. The log wakes the worker when another batch
-    /// completes. Without a quorum that may never happen, in which case a later tick of the worker
-    /// detects the expired lease.
+    /// Waits for room in a write queue that has too many uncommitted writes. The worker is woken
+    /// when the next batch completes. If the shard has lost its quorum, the wait instead ends when
+    /// the worker notices that the leader's lease has expired.
     FullQueue { queue_id: QueueId, completed: BatchNumber, has_lease: bool },
     /// Too many messages are awaiting delivery to clients. The workers are woken when the
     /// congestion clears.
@@ -58,9 +60,8 @@ pub enum Wait {
     /// Another thread is loading the catalog's function libraries, and will wake the workers when
     /// it finishes.
     Catalog,
-    /// No leader is available for the request. The wait ends when the node's route change counter
-    /// differs from `changes`, its value before the request was routed, or at `until` at the
-    /// latest.
+    /// Waits for a leader to become available. The wait ends at `until`, or as soon as the node's
+    /// count of routing changes differs from `changes`.
     NoRoute { changes: u32, until: Duration },
 }
 

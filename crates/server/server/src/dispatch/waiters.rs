@@ -298,7 +298,7 @@ impl RequestExecutor<'_> {
     }
 }
 
-/// Whether a waiting command may write a locked key, such as the destination of `BLMOVE`.
+/// Returns whether a blocked command may write a locked key, such as the destination of `BLMOVE`.
 fn is_locked_out(state: &mut QueueState, waiter: &Waiter) -> bool {
     let args = waiter.request.args();
     let locks = state.locks();

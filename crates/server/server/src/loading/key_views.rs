@@ -1,10 +1,9 @@
-//! Tracks where clients find their keys during a replacement of all data, and which jobs still use
-//! an earlier view.
+//! Tracks where keys are looked up while the whole dataset is being replaced.
 //!
-//! Each [`KeyView`] is correct until the next step of the replacement changes keys. A request reads
-//! the view once, when it is admitted. A request that runs on its worker is repeated if the view
-//! has changed by its end. A job on another thread cannot be repeated, so it pins its view, and the
-//! next step waits until no earlier view is pinned.
+//! Each step of a replacement moves keys, so a [`KeyView`] is only valid until the next step. A
+//! request reads the current view once, when it is admitted. If the request runs on a worker and
+//! the view changes before it finishes, it is retried. A background job cannot be retried, so it
+//! pins its view instead, and the replacement's next step waits until no older view is pinned.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::SeqCst};
@@ -16,7 +15,8 @@ use aryavarth_keyspace::handles::access::KeyView;
 /// All views, in the order of their discriminants.
 const VIEWS: [KeyView; 3] = [KeyView::Database, KeyView::Staged, KeyView::StagedOrMoved];
 
-/// The current view, and the jobs that use each view.
+/// The view through which new requests look up keys during a dataset replacement, and the number of
+/// jobs that still use each view.
 #[derive(Debug, Default)]
 pub(crate) struct KeyViews {
     /// The index of the current view in [`VIEWS`].
@@ -48,8 +48,8 @@ impl KeyViews {
         clock::monotonic().saturating_sub(Duration::from_micros(self.changed_at.load(SeqCst)))
     }
 
-    /// Pins a view. The caller must check afterwards that it is still current, or must hold the
-    /// lock of a write queue.
+    /// Keeps `view` valid until the returned guard is dropped. The caller must either hold a write
+    /// queue's lock, or check afterwards that `view` is still the current view.
     pub fn pin(&self, view: KeyView) -> PinnedView {
         let pins = &self.pins[view as usize];
         pins.fetch_add(1, SeqCst);

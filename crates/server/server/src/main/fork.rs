@@ -1,5 +1,5 @@
-//! The work of `aryavarth cluster fork`, which the command line delegates to this program because
-//! it does not link the code of a cluster.
+//! Implements `aryavarth cluster fork`. The command-line tool does not link the cluster code, so it
+//! runs this binary with the following arguments:
 //!
 //! ```text
 //!  --fork text|json DIRECTORY…

@@ -25,8 +25,8 @@ fn index_limit(planner: &mut BudgetPlanner, usable: u64, left: u64, index: u64) 
     (planner.index_entry_limit(&measured) * BYTES_PER_INDEX_ENTRY).div_ceil(MB)
 }
 
-/// Describes a container of 128 MB with a log and a reserve of 5 MB on a large tmpfs, after the
-/// files have been limited to what the process leaves.
+/// Returns a measurement of a 128 MB container whose log and 5 MB space reserve are on a large
+/// tmpfs. The files are already limited to the memory that the process does not use.
 fn on_tmpfs(log: u64, process: u64) -> MemoryMeasurement {
     let files = log + 5;
     let limit = 128 - 12 - process;

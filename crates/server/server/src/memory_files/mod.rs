@@ -28,7 +28,8 @@ use self::disk::TmpfsDisk;
 pub(crate) use self::file::LimitedFile;
 use crate::memory_budget::{FileUsage, MemoryMeasurement};
 
-/// A store's space reserve is smaller than 1/n of the total size of its other files.
+/// A store's reserved space is smaller than the total size of its other files divided by this
+/// number.
 const RESERVE_PART: u64 = 8;
 
 /// Tracks and limits the total size of a store's in-memory files.
@@ -43,7 +44,7 @@ pub(crate) struct MemoryFiles {
     limits: Mutex<Limits>,
 }
 
-/// Limits of [`FileUsage::total`], in bytes.
+/// Limits on the total size of the in-memory files ([`FileUsage::total`]), in bytes.
 #[derive(Clone, Copy, Debug, Default)]
 struct Limits {
     budget: u64,
@@ -51,7 +52,7 @@ struct Limits {
     enforced: u64,
 }
 
-/// The disk of a store, with the accounting for those of its files that take memory.
+/// A store's disk, together with the memory accounting for any files that it keeps in memory.
 #[derive(Clone, Debug)]
 pub(crate) struct BudgetedStorage {
     pub disk: Arc<dyn Disk>,
@@ -95,7 +96,8 @@ impl MemoryFiles {
         self.tmpfs.is_some()
     }
 
-    /// Returns the memory that files take now, or `None` if those of this store never take any.
+    /// Returns the current size of the in-memory files, or `None` if this store never keeps files
+    /// in memory.
     pub fn usage(&self) -> Option<FileUsage> {
         let usage = self.current();
         let applies =

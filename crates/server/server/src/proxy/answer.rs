@@ -110,8 +110,8 @@ pub(crate) struct AcceptedCall {
 }
 
 impl AcceptedCall {
-    /// Accepts a call, taking over the parked watch that it resumes. Returns `None` if that watch
-    /// has been lost.
+    /// Accepts a forwarded call, and takes over the `WATCH` state that an earlier call saved for
+    /// it. Returns `None` if that state has been lost.
     pub fn accept(parked: &ParkedWatches, state: PeerCallState) -> Option<AcceptedCall> {
         let watch = match state.resumed_watch {
             Some(number) => Some(parked.take(number)?),

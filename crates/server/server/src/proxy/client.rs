@@ -165,9 +165,11 @@ const UNANSWERED: &[u8] =
 /// The outcome of sending requests to a leader.
 pub(super) enum ForwardOutcome {
     Replies(Bytes),
-    /// The requests had no effect and can be retried, because another node leads the shard or it
-    /// has no leader. The receiving node signals this explicitly: the reply text cannot be trusted,
-    /// since a script can return any error after writing.
+    /// The requests had no effect and can be retried, because the receiving node does not lead the
+    /// shard.
+    ///
+    /// The receiver signals this explicitly. It cannot be inferred from an error reply, because a
+    /// script can write and then return any error text.
     Retry(String),
     /// No answer arrived, so the leader may or may not have executed the requests.
     Missing,

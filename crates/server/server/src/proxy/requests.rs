@@ -22,17 +22,18 @@ pub(crate) enum RetryRisk {
     Twice,
 }
 
-/// A precondition that the receiving node checks before it runs forwarded requests. The numbers
-/// identify [tickets](super::watch).
+/// A precondition that the receiving node checks before it runs forwarded requests. The `u64`
+/// values identify [`WATCH` state](super::watch) saved on that node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum CallPrecondition {
     /// The receiver must lead these shards until the requests finish, and answers only for them.
     /// The list is sorted.
     Leads(Vec<ShardWithSlots>),
-    /// For `WATCH`: the receiver must hold the given parked watch, if any, and parks it again with
-    /// the new keys added.
+    /// Used for `WATCH`. If an ID is given, the receiver must still have the `WATCH` state saved
+    /// under it. The receiver adds the new keys and saves the state again.
     Watches(Option<u64>),
-    /// For a transaction: the receiver must hold this parked watch, and its keys must be unchanged.
+    /// Used for a transaction. The receiver must still have the `WATCH` state saved under this ID,
+    /// and the watched keys must be unchanged.
     Unchanged(u64),
 }
 

@@ -71,7 +71,8 @@ impl ReplicationPosition {
         ReplicationPosition::new(&"0".repeat(40), 0).downgraded_to(OffsetAccuracy::Emptied)
     }
 
-    /// Returns this position with the worse of `fit` and its current fit.
+    /// Returns this position with its accuracy lowered to `fit`, unless the accuracy is already
+    /// worse.
     pub fn downgraded_to(self, fit: OffsetAccuracy) -> ReplicationPosition {
         ReplicationPosition { fit: self.fit.max(fit), ..self }
     }

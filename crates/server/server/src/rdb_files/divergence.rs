@@ -91,8 +91,8 @@ pub(crate) fn resolve(config: &Config, sources: &ConfigSources) -> io::Result<()
     }
 }
 
-/// Returns whether this is a node whose store was moved aside and that will receive its data from
-/// the other nodes. Any Redis files then belong to the old store.
+/// Returns whether this cluster node's store has been moved aside, so that the node will fetch its
+/// data from its peers. Any Redis files in the directory then belong to the old store.
 pub(crate) fn is_replaced_node(config: &Config) -> bool {
     config.cluster == Switch::Yes
         && !config.dir.join(LOAD_MARKER_FILE).exists()
@@ -134,9 +134,9 @@ fn judge(config: &Config, sources: &ConfigSources, role: Role, folder: &Path) ->
     }
 }
 
-/// Refuses an RDB file that has appeared after the server set its own aside. Many entry points
-/// fetch a backup whenever that file is missing, so the operator may not want the data to be
-/// replaced.
+/// Rejects an RDB file that appeared after the server had renamed its own as outdated. Many
+/// container entrypoint scripts download a backup whenever the RDB file is missing, so the operator
+/// may not have intended to replace the data.
 fn check_last_save(config: &Config, changed: &[PathBuf]) -> Result<(), String> {
     let dump = dump_path(config);
     let outdated = outdated_path(config);
@@ -201,7 +201,8 @@ fn recognise(config: &Config, known: &mut KnownFiles) -> io::Result<()> {
             known.follow_rename(&file);
         }
     }
-    // The volume may have been too full to note that the server has set the RDB file aside.
+    // Check whether the RDB file was renamed as outdated, because the volume may have been too full
+    // to record the rename.
     known.follow_rename(&outdated_path(config));
     known.record_if_recently_sent(&dump_path(config))
 }
@@ -294,8 +295,8 @@ impl Inspection<'_> {
                 return Ok(RedisFilesState::Unchanged);
             }
             Some(_) if !self.known.is_rewritten(file) => return Ok(RedisFilesState::Unchanged),
-            // Only someone who runs the server as Redis would expect a re-copied file to override
-            // later writes.
+            // A file that was copied in again only overrides later writes if the server is run as a
+            // Redis replacement. Other operators would not expect that.
             Some(_) if choice == DataFileChoice::Open && self.role == Role::Single => {
                 return Ok(RedisFilesState::Unclear);
             }
@@ -332,7 +333,8 @@ impl Inspection<'_> {
         })
     }
 
-    /// Decides what becomes of a store with data of its own, now that the files are to replace it.
+    /// Decides whether to keep or delete a store that has unique data and is about to be replaced
+    /// by the Redis files.
     fn fate_of_replaced(&self, state: RedisFilesState) -> io::Result<Fate> {
         let config = self.config;
         let files = self.files_to_load();
@@ -342,8 +344,8 @@ impl Inspection<'_> {
             check_readable(config, &files).map_err(io::Error::other)?;
             return Ok(Fate::Discarded);
         }
-        // The store is not smaller than an RDB file, but may be much smaller than append-only
-        // files.
+        // Estimate the space needed from the RDB file only. A store is at least as large as its RDB
+        // file, but can be much smaller than the append-only files.
         let dump = dump_path(config);
         let needed = if files.contains(&dump) { dump.metadata()?.len() } else { 0 };
         earlier_store::check_disk_space(&config.dir, self.folder, needed).map(|()| Fate::Kept)
@@ -371,8 +373,9 @@ impl Inspection<'_> {
         Ok(facts.is_empty || is_unchanged && self.are_files_origin())
     }
 
-    /// Opens the store to read its properties. Returns `None` if it is parked in a waiting folder
-    /// or is unreadable, which is a common reason for restoring a backup.
+    /// Opens the store to read its properties. Returns `None` if the store was moved aside for
+    /// another server, or if it is unreadable, as is often the case when a backup is being
+    /// restored.
     fn facts(&mut self) -> io::Result<Option<StoreProperties>> {
         if self.facts.is_none() && !instances::is_parked_store(self.folder) {
             let options = Options::default().access(StoreAccess::ReadOnly);

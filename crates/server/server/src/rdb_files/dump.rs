@@ -89,8 +89,8 @@ impl Dump {
             if server.loading.is_active() {
                 return Err(LOADING);
             }
-            // Call `observe` before reading the catalog, because it may enable the feed, which must
-            // see all later library changes.
+            // Call `observe` before reading the catalog. It may enable the replication feed, and
+            // any library change that the dump misses must reach that feed.
             let observed = observe();
             let keyspace =
                 |database| (database, server.data.databases().keyspace(database).clone());

@@ -77,8 +77,9 @@ impl LoadMarker {
         LoadMarker::lock(path, options.map_err(failed)?)
     }
 
-    /// Takes over the marker of an interrupted load. Returns `None` if there is none, including
-    /// when another server has just completed its load, whose store must not be deleted.
+    /// Locks the marker file left by an interrupted load, or returns `None` if there is none.
+    /// `None` is also returned if another server has just completed the load, so that its store is
+    /// not deleted.
     pub(super) fn lock_existing(path: &Path) -> Result<Option<LoadMarker>, LoadError> {
         let failed = |source| LoadError::Io { path: path.to_owned(), source };
         let mark = match File::options().read(true).write(true).open(path) {
@@ -176,9 +177,9 @@ pub(super) fn files_to_load(
     if choice == DataFileChoice::Rdb && rdb_file.is_file() {
         return Ok(vec![rdb_file]);
     }
-    // Redis starts empty if the selected kind of file is missing. This server falls back to the
-    // other kind, unless another server may have written it, as `BGREWRITEAOF` does even without
-    // `appendonly`.
+    // Unlike Redis, which would start empty, fall back to the other kind of data file if the
+    // configured kind is missing. Do not fall back if other servers share the directory, because
+    // one of them may have written the append-only files with `BGREWRITEAOF`.
     if choice == DataFileChoice::Rdb && instances::has_parked_stores(&config.dir) {
         return Ok(Vec::new());
     }

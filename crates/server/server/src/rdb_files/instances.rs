@@ -58,11 +58,12 @@ fn has_renamed_file(config: &Config, sources: &ConfigSources, known: &mut KnownF
     files.iter().any(is_own)
 }
 
-/// Returns the folder of the store that belongs to these settings. `present` is the most recently
-/// used store.
+/// Returns the folder of the store that matches the configured file names. `present` is the most
+/// recently used store.
 ///
 /// # Errors
-/// Fails if the operator may only have changed a file name and would not expect an empty server.
+/// Fails if no store matches but the operator may merely have changed a file name, and so would not
+/// expect the server to start empty.
 pub(super) fn find_own_store(
     config: &Config,
     sources: &ConfigSources,
@@ -98,7 +99,7 @@ pub(super) fn find_own_store(
     )))
 }
 
-/// Returns the stores that are parked until their own servers start again.
+/// Returns the inactive stores of other servers that share this directory.
 fn waiting(directory: &Path) -> impl Iterator<Item = (PathBuf, KnownFiles)> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
     let folders = entries.map(|entry| entry.path()).filter(|path| is_parked_store(path));
@@ -118,25 +119,26 @@ pub(super) fn can_move(folder: &Path) -> bool {
     folder.ends_with(SEGMENTS) || is_parked_store(folder)
 }
 
-/// Returns whether the configured append-only files belong to another server's parked store.
+/// Returns whether the configured append-only files belong to another server that shares this
+/// directory.
 pub(super) fn is_append_only_taken(config: &Config) -> bool {
     let name = Some(append_only_name(config));
     waiting(&config.dir).any(|(_, known)| known.names().iter().any(|it| it.append_only == name))
 }
 
-/// Returns whether the configured RDB file belongs to another server's parked store.
+/// Returns whether the configured RDB file belongs to another server that shares this directory.
 pub(super) fn is_rdb_file_taken(config: &Config) -> bool {
     waiting(&config.dir).any(|(_, known)| known.has_entry_for_path(&dump_path(config)))
 }
 
-/// Parks the `present` store, and moves the parked store `own` into its place.
+/// Moves the active store, `present`, aside, and makes this server's store, `own`, the active one.
 pub(super) fn swap_stores(
     directory: &Path,
     present: Option<&Path>,
     own: Option<&Path>,
 ) -> io::Result<()> {
-    // The handover note moves with its store. Losing it is safe, because the store then merely
-    // counts as unsaved.
+    // Move the store's "fully saved" marker file along with it. Losing the marker is safe, because
+    // the store is then just assumed to have unsaved data.
     let move_note = |from: &Path, to: &Path| match from.join(HANDOVER_MARKER).exists() {
         true => rename(&from.join(HANDOVER_MARKER), &to.join(HANDOVER_MARKER)),
         false => Ok(()),

@@ -265,7 +265,8 @@ impl Loader<'_> {
         loop {
             let before = reader.offset();
             let read = reader.read();
-            // An item that the reader had queued must not get the offset of the next key.
+            // Only update the offset if the reader has consumed input. An item that was already
+            // buffered would otherwise be given the next key's offset.
             if reader.offset() > before {
                 offset = before;
             }

@@ -77,8 +77,9 @@ impl<'c> PreviousRdbFile<'c> {
             return Ok(());
         }
         self.remove_outdated()?;
-        // An operator may have put an earlier file of this store here. It is kept now, because
-        // under the outdated name it would be taken for the last save, and removed.
+        // The file may be an older backup of this store that an operator put here. Preserve it
+        // before renaming, because a `.outdated` file is assumed to be the last save and is
+        // eventually deleted.
         if self.is_removable(&self.in_place) && self.is_backup_of_operator() {
             own_files::preserve_originals(self.config, std::slice::from_ref(&self.in_place))?;
         }
@@ -103,9 +104,9 @@ impl<'c> PreviousRdbFile<'c> {
         Ok(())
     }
 
-    /// Deletes the file to free its space. A short placeholder takes the `.outdated` name, so that
-    /// after a crash the server still knows why the RDB file is missing, and whether the files came
-    /// from Redis or Valkey.
+    /// Deletes the previous RDB file to free its space, leaving a short placeholder under the
+    /// `.outdated` name. After a crash, the placeholder tells the server why the RDB file is
+    /// missing, and whether the data came from Redis or Valkey.
     pub fn delete_to_free_space(&self) -> io::Result<()> {
         let lineage = own_files::lineage(self.config);
         let (name, mark) =

@@ -121,14 +121,15 @@ pub(crate) fn maintains_aof(config: &Config) -> bool {
         && KnownFiles::read(&config.dir).is_ok_and(are_own)
 }
 
-/// Writes the handover note, which records that `file` contains all of the store's data.
+/// Writes a marker file recording that `file` contains all of the store's data.
 pub(super) fn write_handover_note(config: &Config, file: &Path) -> io::Result<()> {
     let saved = fingerprint(file)?;
     replace(&config.dir.join(HANDOVER_MARKER), &format!("{HANDOVER_TEXT}{saved}\n"))
 }
 
-/// Returns the fingerprint from the handover note, provided that the store in `folder` wrote it. An
-/// operator may have restored a different store since then.
+/// Returns the fingerprint of the file that held all data at the last shutdown. The record is
+/// ignored unless the store in `folder` wrote it, because an operator may have restored a different
+/// store since.
 pub(super) fn read_handover_note(
     directory: &Path,
     folder: &Path,

@@ -163,9 +163,10 @@ pub(crate) fn unsaved_changes(data: &Data, checkpoints: &Checkpoints) -> u64 {
     }
 }
 
-/// Returns whether `FLUSHALL` and shutdown write the RDB file. If `save` is unset, they do so after
-/// the first `SAVE`. Otherwise a restored backup would be identical to the stale file and would go
-/// unnoticed.
+/// Returns whether `FLUSHALL` and shutdown rewrite the RDB file.
+///
+/// If `save` is not configured, they start doing so after the first `SAVE`. If the file were left
+/// stale, restoring a backup of it would not change it, and the server would miss the restore.
 fn keeps_file_fresh(server: &Server, config: &Config) -> bool {
     let has_saved = || {
         !server.checkpoints.last_succeeded()
@@ -266,7 +267,8 @@ pub(crate) fn save_at_shutdown(server: &Server) -> CommandResult {
     let mut saved = is_current.then_some(dump);
     if keeps_append_only && (is_on || final_save != FinalSave::Never) {
         let renewed = renew_append_only(server, &config, saved);
-        // If both have failed, the error of the RDB file has the better advice.
+        // If both the RDB save and the append-only rewrite failed, report the RDB error, whose
+        // advice is more useful.
         outcome.clone()?;
         let failed = |error| CommandError::from_reason(format!("append-only files: {error}"));
         saved = Some(renewed.map_err(failed)?);
@@ -275,8 +277,8 @@ pub(crate) fn save_at_shutdown(server: &Server) -> CommandResult {
     }
     outcome?;
     match saved {
-        // A replicated server writes no handover note, because the other nodes may have accepted
-        // further writes.
+        // A replicated server does not mark the file as containing all data, because the other
+        // nodes may have accepted further writes.
         Some(file) if config.mode() != Mode::Replicated => {
             own_files::write_handover_note(&config, &file).map_err(CommandError::from_reason)
         }

@@ -17,8 +17,8 @@ use super::save::dump_path;
 use crate::memory_budget;
 
 const MIB: u64 = 1 << 20;
-/// Number of bytes after which a file is synced. Without these syncs, dirty pages would fill the
-/// memory of a container, and the final sync would delay those of the log.
+/// Number of bytes written between syncs of a new file. Without periodic syncs, dirty pages would
+/// fill a container's memory, and one large final sync would delay the log's syncs.
 const SYNC_INTERVAL: u64 = 8 * MIB;
 
 /// Returns the free space on the volume of `directory` in bytes, or `u64::MAX` if it is unknown.

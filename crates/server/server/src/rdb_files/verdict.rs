@@ -42,7 +42,8 @@ pub(super) enum RedisFilesState {
     /// The files have changed, but either they cannot be loaded or it is unclear whether the
     /// operator wants them loaded.
     Unclear,
-    /// The files are gone, but files of the other kind (RDB or append-only) remain.
+    /// The configured kind of data file (RDB or append-only) is missing, but files of the other
+    /// kind remain.
     PartlyRemoved,
     Removed,
 }

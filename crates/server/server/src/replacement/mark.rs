@@ -199,8 +199,9 @@ fn replace_stored(
             Some(mark) => batch.set(REPLACEMENT, mark.text()),
             None => batch.remove(REPLACEMENT),
         };
-        // A replacement without new keys only removes data, so its mark may use the disk reserve.
-        // A replica relies on this to make room for a snapshot that has just filled the disk.
+        // Replacing the dataset with an empty one only frees space, so its marker may be written to
+        // the reserved disk space. A replica relies on this to delete its data after an incoming
+        // snapshot has filled the disk.
         if loading.claimed_staging().is_some_and(|staging| staging.total_bytes() == 0) {
             batch.set_claim(SpaceClaim::Remove);
         }

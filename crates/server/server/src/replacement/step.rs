@@ -87,9 +87,9 @@ fn run(server: &Arc<Server>, mark: &ReplacementMarker, shards: &[Vec<u8>]) -> Co
             return Err(STILL_READ);
         }
         let led = LedShards::requiring(&server.data, shards)?;
-        // The next phase cannot run while this node holds the lock in this term. Confirming the
-        // phase here therefore prevents a delayed request from deleting keys that were already
-        // moved.
+        // Confirm the phase under the lock, so that a delayed request cannot delete keys that a
+        // later phase has already moved. The phase cannot advance while this node holds the lock
+        // and remains the leader.
         mark::check_marker_is_current(server.cluster.as_deref(), &server.loading, mark)?;
         let staged = server.data.databases().staged_databases();
         match mark.phase {

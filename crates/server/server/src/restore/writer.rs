@@ -192,8 +192,8 @@ impl<'s> RestoreWriter<'s> {
         let inherited = self.corrupt.get(&source).cloned();
         match (&inherited, &error) {
             _ if !removes_source => {}
-            // The command has failed for another reason, so the source remains although it should
-            // not.
+            // The source key was intact but the move failed. The source now exists when it should
+            // not, so mark it as corrupt.
             (None, Some(error)) => _ = self.corrupt.insert(source, error.clone()),
             _ => _ = self.corrupt.remove(&source),
         }

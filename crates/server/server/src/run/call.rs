@@ -65,8 +65,8 @@ impl ServerContext<'_, '_> {
             self.call.depend_on(batch);
         }
         if entry.0.is_about_all_keys {
-            // A keyspace-wide command uses the current time. Refresh the timestamp so that keys it
-            // saw as expired stay expired for later commands.
+            // Refresh the reader's timestamp. A keyspace-wide command uses the current time, and
+            // keys that it treated as expired must not reappear for later commands.
             self.turn.access.reader().refresh_time();
         }
         result

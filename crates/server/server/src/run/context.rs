@@ -75,8 +75,8 @@ impl<'c, 's> ServerContext<'c, 's> {
         )
     }
 
-    /// Locks the write queue of the command's keys. It stays locked until the turn ends or another
-    /// queue is locked.
+    /// Locks the write queue that owns the command's keys. The lock is held until another queue is
+    /// locked, or until the worker has finished this connection's current requests.
     #[inline]
     pub(crate) fn queue(&mut self) -> &mut QueueState {
         self.turn.access.queue(self.call.queue_id)

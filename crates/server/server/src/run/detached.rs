@@ -1,5 +1,5 @@
-//! Runs a [unit](super::unit) on a thread other than the worker of its connection. Its writes stay
-//! in a private queue until the commit.
+//! Runs a [command, script or transaction](super::unit) on a background thread instead of its
+//! connection's worker. Its writes are buffered in a private queue until it commits.
 //!
 //! ```text
 //!  committed data ─▶ commands ─▶ effects in a private queue ─▶ one batch for the shard's queue
@@ -56,8 +56,8 @@ pub(crate) struct DetachedContext {
 /// The uncommitted effects of a request that ran on another thread. Dropping this value rolls them
 /// back.
 pub(crate) struct UncommittedUnit {
-    /// Batches to write first, containing the elements of the collections whose roots are in
-    /// `batch`.
+    /// Batches that must be written before `batch`. They contain the elements of new collections,
+    /// which become visible once `batch` writes the collections' keys.
     ahead: Vec<WriteBatch>,
     batch: WriteBatch,
     /// The notifications to send once the batch is committed.
@@ -65,7 +65,7 @@ pub(crate) struct UncommittedUnit {
     effects: Vec<DeferredEffect>,
     /// The memory charged to the commands, which stays reserved until the batch is proposed.
     memory: HeldMemory,
-    /// The unit's copy of the catalog, if it has locked the catalog.
+    /// The request's working copy of the catalog, if it has locked the catalog.
     pub catalog: Option<Arc<Catalog>>,
 }
 
@@ -79,7 +79,7 @@ impl UncommittedUnit {
         self.batch.in_keyspace(KeyspaceNumber::DEFAULT).set(FUNCTIONS, stored);
     }
 
-    /// Commits a unit that has written nothing, and so needs no lock.
+    /// Commits a request that has written nothing, and so needs no lock.
     pub fn commit_without_writes(self, server: &Arc<Server>) {
         debug_assert!(!self.has_writes());
         self.effects.into_iter().for_each(|effect| effect.deliver(server));
@@ -202,8 +202,9 @@ impl DetachedContext {
         Ok(())
     }
 
-    /// Writes the elements of a new collection, which stay invisible until its root is written. The
-    /// queue is unlocked between batches, so other clients wait for at most two of them.
+    /// Writes the elements of a new collection ahead of its key. They stay invisible until the key
+    /// is written. The queue is unlocked between batches, so other clients wait for at most two
+    /// batches.
     fn write_ahead(
         &self,
         data: &Data,
@@ -217,8 +218,9 @@ impl DetachedContext {
         let mut earlier = None;
         for batch in batches {
             let proposed = lock.with_queue_for_proposal(self.queue_id, batch.bytes(), |state| {
-                // Check only the term, because the lease may lapse briefly on a busy machine. Only
-                // writing the root requires the lease.
+                // Check only the term, because the leader's lease may lapse briefly on a busy
+                // machine. The lease is only needed for the final write, which makes the collection
+                // visible.
                 let may_write = data.cluster().is_none() || state.is_in_term(self.term);
                 may_write.then(|| state.propose(batch)).ok_or(LEADERSHIP_LOST)
             })?;
@@ -226,8 +228,8 @@ impl DetachedContext {
                 data.await_turn_after(earlier)?;
             }
         }
-        // Waiting for the last batch to commit also renews the lease, which is needed to write the
-        // root.
+        // Wait for the last batch to commit. This also renews the leader's lease, which is needed
+        // for the final write that makes the collection visible.
         Ok(earlier.map_or(Ok(()), |last| data.await_commit(last))?)
     }
 

@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(1);
 /// The longer polling interval used once the first checks have not succeeded.
 const SLOW_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Which copies of a write count.
+/// Which copies of a write count toward the number that `WAIT` or `WAITAOF` asks for.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum CountedCopies {
     /// Copies on the other nodes, which are synced.

@@ -43,8 +43,9 @@ use crate::jobs::Job;
 use crate::run::ServerContext;
 use crate::server::Server;
 
-/// Maximum number of keys for which a command looks up the large collections that it uses. With
-/// more keys, its lock delays the cleanup of all deleted collections instead.
+/// Maximum number of keys that are looked up to find which large collections a command uses. A
+/// command with more keys is assumed to use any of them, so no deleted collection is cleaned up
+/// while it holds its lock.
 const MAX_LOOKED_UP: usize = 256;
 
 pub(super) const KEYS_CHANGED: CommandError =
@@ -55,17 +56,18 @@ pub(super) const KEYS_CHANGED: CommandError =
 const TWO_LOGS: &str = "a cluster or a replicated server cannot change definitions of indexes and \
                         keys in one transaction: send them separately";
 
-/// The locks that a unit needs while it runs on another thread.
+/// The locks that a request needs while it runs on a background thread.
 pub(super) struct LockPlan {
     pub isolation: Isolation,
-    /// What the write lock covers, if the unit takes one.
+    /// The keys that the request's write lock covers, if it takes one.
     pub scope: LockScope,
-    /// Whether the unit locks the catalog and edits a copy of it, which commits with its writes.
+    /// Whether the request locks the catalog and edits a copy, which is committed together with its
+    /// writes.
     pub edits_catalog: bool,
 }
 
 impl LockPlan {
-    /// The plan of a unit that only administers the server, and must not wait for any writer.
+    /// A plan that takes no locks, for administrative requests that must never wait for a writer.
     pub const NONE: LockPlan = LockPlan::new(Isolation::None, LockScope::Keys);
 
     pub const fn new(isolation: Isolation, scope: LockScope) -> LockPlan {
@@ -73,54 +75,55 @@ impl LockPlan {
     }
 }
 
-/// How a unit is protected from concurrent writes.
+/// How a request on a background thread is isolated from concurrent writes.
 pub(super) enum Isolation {
-    /// The unit uses no keys, and its result stands even if the leader changes.
+    /// The request uses no keys, and its result remains valid even if the leader changes.
     None,
-    /// The unit uses no keys, but fails if this node loses the leadership under which it was
-    /// routed.
+    /// The request uses no keys, but fails if this node loses its leadership.
     Leadership,
-    /// The unit reads from a snapshot that contains all earlier writes to these queues.
+    /// The request reads from a snapshot that contains all earlier writes to these queues.
     Snapshot(QueueIds),
-    /// The unit holds a write lock, and reads the newest committed data.
+    /// The request holds a write lock, and reads the latest committed data.
     Lock,
-    /// The unit holds a write lock, and reads from a snapshot that is taken under that lock.
+    /// The request holds a write lock, and reads from a snapshot taken under that lock.
     LockAndSnapshot,
 }
 
-/// The keys that the write lock of a unit covers.
+/// The keys that a request's write lock covers.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum LockScope {
-    /// The unit's [keys](MovedUnit::keys), which it may read in any database.
+    /// The request's [keys](MovedUnit::keys), which it may read in any database.
     Keys,
-    /// The unit's keys, which it reads only in the selected database. Its large collections are
-    /// then known in advance, so the elements of other deleted collections can still be removed.
+    /// The request's keys, which it reads only in the selected database. The large collections that
+    /// it uses are then known in advance, so other deleted collections can still be cleaned up
+    /// while it runs.
     KeysOfDatabase,
-    /// All keys of the unit's shard.
+    /// All keys in the request's shard.
     Shard,
     /// All keys on this node.
     AllShards,
 }
 
-/// A command, script or transaction that runs on another thread than its worker.
+/// A command, script or transaction that has been offloaded from its worker to a background thread.
 pub(super) trait MovedUnit: Send + 'static {
-    /// Whether the body is a single command, or runs several commands.
+    /// Whether the request is a single command or runs several commands.
     const MODE: CommandMode;
     /// The error for the client if the keys cannot be locked, in place of the general one.
     const LOCK_ERROR: Option<CommandError> = None;
 
-    /// Returns the locks that the unit needs. `queue_id` is the queue of its keys.
+    /// Returns the locks that the request needs. `queue_id` identifies the write queue that owns
+    /// its keys.
     fn locks(&self, data: &Data, queue_id: QueueId) -> LockPlan;
 
-    /// Runs the body. If it succeeds, the unit commits, and the returned job then completes the
-    /// reply without any lock. If it fails, the unit is rolled back.
+    /// Runs the request, which is committed on success and rolled back on failure. If a job is
+    /// returned, it completes the reply after the commit, without holding any lock.
     fn run(
         &self,
         cx: &mut ServerContext<'_, '_>,
         reply: &mut Reply<'_>,
     ) -> Result<Option<Job>, CommandError>;
 
-    /// Returns the keys that the unit names. The commit fails if one has moved to another shard.
+    /// Returns the request's keys. The commit fails if any of them has moved to another shard.
     fn keys(&self) -> Vec<&[u8]> {
         Vec::new()
     }
@@ -130,8 +133,8 @@ pub(super) trait MovedUnit: Send + 'static {
         Ok(())
     }
 
-    /// Checks a precondition once the write lock is held. Returns `false` if the unit has written
-    /// its reply, and must neither run nor commit.
+    /// Checks a precondition once the write lock is held. Returns `false` if the reply has already
+    /// been written and the request must not run.
     fn may_run(
         &self,
         _data: &Data,
@@ -141,8 +144,8 @@ pub(super) trait MovedUnit: Send + 'static {
         Ok(true)
     }
 
-    /// Calls `work` with the session in which the unit runs and commits. By default this is a
-    /// temporary copy, so changes to it do not reach the connection.
+    /// Calls `work` with the session in which the request runs and commits. By default this is a
+    /// temporary copy, so changes to it do not affect the connection.
     fn with_session(
         &self,
         _server: &Server,
@@ -153,12 +156,11 @@ pub(super) trait MovedUnit: Send + 'static {
     }
 }
 
-/// Runs `unit` on another thread, while its connection waits for the reply.
+/// Runs the request `unit` on a background thread, while its connection waits for the reply.
 ///
-/// The caller may already have [lent](Session::lend) its session to `unit`. The connection keeps
-/// its sender and database during a loan, so both are still copied correctly. The copy lacks the
-/// tracking mode, however, so such a unit must run in the lent session by overriding
-/// [`MovedUnit::with_session`].
+/// The caller may already have [lent](Session::lend) its session to `unit`. The default session
+/// copy then still has the right origin and database, but lacks the key tracking mode. Such a
+/// request must override [`MovedUnit::with_session`] to use the lent session instead.
 pub(super) fn start(
     cx: &mut ServerContext<'_, '_>,
     unit: impl MovedUnit,
@@ -174,7 +176,7 @@ pub(super) fn start(
     })
 }
 
-/// A unit that has arrived on its new thread.
+/// The state of an offloaded request while it runs on its background thread.
 struct Execution<'e, U> {
     server: &'e Arc<Server>,
     detached: &'e DetachedContext,
@@ -182,7 +184,8 @@ struct Execution<'e, U> {
 }
 
 impl<'e, U: MovedUnit> Execution<'e, U> {
-    /// Runs the unit. A single command that reads a corrupt record is retried after the repair.
+    /// Runs the request. A single command that reads a corrupt record is retried after the record
+    /// has been repaired.
     fn run(&self, session: &mut Session, reply: &mut Reply<'_>) -> CommandResult {
         self.unit.prepare(self.server)?;
         let start = reply.savepoint();

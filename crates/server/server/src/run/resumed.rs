@@ -33,7 +33,8 @@ impl ServerContext<'_, '_> {
         let result = self.atomically(reply, |cx, reply| {
             let planted_undo =
                 planted::blocked_pop_is_not_written().then(|| cx.queue().savepoint());
-            // `MONITOR` and the statistics have seen the command when it first ran.
+            // Call the handler directly, because the command was already reported to `MONITOR` and
+            // counted in the statistics when it first ran.
             let result = cx.check_current_permissions(args).and_then(|()| cx.call(args, reply));
             reply_bytes = reply.buffer().len();
             // A blocked client gets this error even for a read, instead of being disconnected.

@@ -79,7 +79,7 @@ pub(crate) fn watch(
             continue;
         }
         let flag = cx.session.watch_flag().clone();
-        // Register the watch before reading the key, so that any later write raises the flag.
+        // Register the watch before reading the key, so that no write after the read can be missed.
         cx.queue().watch(keyspace, key, &flag);
         let expiry = cx.data_context().expiry(key);
         // A key that cannot be read stays watched.
@@ -132,8 +132,8 @@ pub(crate) fn run(
         return long::start(cx, transaction, resolver, reply);
     }
     if !transaction.has_errors() && transaction.may_write() {
-        // Make room before checking the watched keys, because they change if the log rejects
-        // earlier writes.
+        // Make room in the batch before checking the watched keys. Making room may cause the log to
+        // reject earlier writes, and rolling those back can change a watched key.
         cx.data_context().limits().make_room_for(transaction.memory_usage());
     }
     let watched = cx.session.watched_keys();
@@ -352,8 +352,10 @@ fn run_each(
     Ok(())
 }
 
-/// Returns whether a command's error rolls back its whole transaction. This applies to errors that
-/// Redis would not raise, because applications do not expect the other commands to run without it.
+/// Returns whether a command's error rolls back its whole transaction.
+///
+/// Errors that cannot occur in Redis do so, because applications do not expect such a command to
+/// fail while the rest of the transaction takes effect.
 fn is_ended_by(error: &CommandError, transaction: &Transaction, session: &Session) -> bool {
     match error {
         // A replayed transaction keeps its other writes, because its source has already

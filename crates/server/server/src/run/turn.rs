@@ -1,5 +1,5 @@
-//! State shared during a turn, in which a worker processes the requests that it has read from one
-//! connection.
+//! The state that a worker uses while it executes the requests that it has read from one
+//! connection. One such pass is called a turn.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -34,7 +34,8 @@ pub struct RequestExecutor<'s> {
     pub(crate) may_change_role: bool,
     /// The input buffer containing this turn's requests, if a job may share it.
     pub(crate) received: Option<&'s Arc<Vec<u8>>>,
-    /// The job of the last request, if it must wait for the earlier replies of its connection.
+    /// The last request's background job, if it cannot start until the connection's earlier replies
+    /// are ready to be sent.
     pub(crate) postponed_job: Option<Box<PreparedJob>>,
     pub(crate) unit: UnitOfWork<'s>,
 }

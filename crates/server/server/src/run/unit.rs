@@ -202,9 +202,12 @@ impl ServerContext<'_, '_> {
         }
     }
 
-    /// Runs the commands of a script or transaction atomically. Their writes, effects and replies
-    /// are rolled back if `work` has a cache miss, fails with an error that
-    /// [requires it](CommandError::rolls_back_request), or writes and has its reply truncated.
+    /// Runs the commands of a script or transaction atomically.
+    ///
+    /// Their writes, side effects and replies are rolled back if `work`:
+    /// - needs a record that is not cached,
+    /// - fails with an error that [requires a rollback](CommandError::rolls_back_request), or
+    /// - writes data and produces a reply that has to be truncated.
     #[inline]
     pub(super) fn atomically(
         &mut self,
@@ -240,8 +243,8 @@ impl ServerContext<'_, '_> {
             reply.roll_back_to(replied);
             self.turn.unit.effects.truncate(effects);
             self.turn.unit.memory.shrink_to(memory);
-            // The client of a resumed command may have moved on and selected another database,
-            // which `select` would overwrite in `CLIENT LIST`.
+            // Restore the database only if it has changed. `select` also updates `CLIENT LIST`, and
+            // a previously blocked client may since have selected a different database.
             if self.session.database() != database {
                 self.session.select(database);
             }

@@ -15,8 +15,8 @@ use aryavarth_lua::Script;
 const MAX_EVALUATED: usize = 4096;
 /// Memory charged for each cached script in addition to its text, in bytes.
 const OVERHEAD: usize = 256;
-/// Scripts cached by `EVAL` may use 1/n of `script-memory-limit`. `LOADED_PART` sets the share for
-/// `SCRIPT LOAD`.
+/// Scripts cached by `EVAL` may use `script-memory-limit` divided by this number. `LOADED_PART` is
+/// the corresponding divisor for `SCRIPT LOAD`.
 const EVALUATED_PART: usize = 16;
 const LOADED_PART: usize = 4;
 

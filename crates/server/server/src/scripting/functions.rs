@@ -18,7 +18,7 @@ use super::with_interpreter;
 
 /// Maximum size of a single allocation made while a library is loading, in bytes.
 const LONGEST_BLOCK: usize = 16 << 20;
-/// Maximum CPU time that a library may take to load for workers to load it themselves.
+/// Workers load a library themselves only if doing so takes at most this much CPU time.
 const LOADING_TIME_ON_WORKER: Duration = Duration::from_millis(2);
 
 /// Where a library comes from.

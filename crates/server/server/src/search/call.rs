@@ -28,10 +28,11 @@ pub(crate) fn prepare_search_call(
     let began = clock::monotonic();
     let server = Arc::clone(cx.server());
     let holds_keys = cx.mode == CommandMode::Transaction;
-    // A transaction or script runs in its own turn, so `read_at` is its start.
+    // For a search inside a transaction or script, measure from `read_at`, which is when that
+    // transaction or script started.
     let delays_since = if holds_keys { cx.turn.read_at } else { began };
-    // A partial search for another node always counts as delaying others, because it occupies one
-    // of the few general job threads.
+    // A search on behalf of another node is always treated as blocking other clients, because it
+    // occupies one of the few general-purpose job threads.
     let always_delays = holds_keys || cx.session.request_origin() == RequestOrigin::Node;
     let access = &cx.turn.access;
     let is_replicated = data.cluster().is_some() && !data.is_sharded();

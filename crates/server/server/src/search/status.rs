@@ -45,9 +45,11 @@ pub(crate) fn is_building(server: &Server, name: &[u8]) -> bool {
     index.is_some_and(|index| index.status().is_building())
 }
 
-/// Describes the index that keeps a newly started server from being ready, if any. Indexes built
-/// after it first becomes ready are ignored, because `FT.CREATE` would otherwise make all nodes
-/// unready at the same time. So are those for which waiting would not help.
+/// Describes the search index that keeps a newly started server from being ready, if any.
+///
+/// Once the server has become ready, new indexes are ignored, because `FT.CREATE` would otherwise
+/// make all nodes unready at the same time. An index is also ignored if waiting for it would not
+/// help.
 pub(crate) fn startup_readiness_problem(server: &Server) -> Option<String> {
     if server.search.has_started() || server.config.snapshot().search_indexing == Switch::No {
         return None;

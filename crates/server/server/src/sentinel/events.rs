@@ -101,8 +101,8 @@ impl Announcer {
             publish(Channel::ObjectivelyUp, of_master);
         }
         let suffix = format!("@ {name} {}", words(master));
-        // After a switch, announce all replicas as new, because only that makes node-redis look up
-        // the leader.
+        // After a failover, announce all replicas as new, because the node-redis client only looks
+        // up the leader again when it receives such an event.
         let replicas_before = if has_switched { &[] } else { self.overview.replicas.as_slice() };
         // Until the new leader responds, subscribers still regard the old one as the master, so it
         // is not announced as a replica.

@@ -121,9 +121,9 @@ fn current_leader(
         ServingAuthority::Leads(_) => return Some(myself),
         ServingAuthority::Unsure => return None,
         ServingAuthority::Elsewhere(leader) => {
-            // Only voters of the meta group receive heartbeats, so other nodes rely on the cluster
-            // summary to learn that they are cut off. Voters ignore the summary because it is slow
-            // to report a new leader.
+            // How a node detects that it is cut off depends on its role. Voters of the meta group
+            // use the heartbeats that they receive. Other nodes receive none, so they use the
+            // cluster's health summary, which is slower to report a new leader.
             let meta = view.topology.as_deref()?.replicas(META_GROUP)?;
             newest.filter(|newest| *newest == leader && (meta.voters.contains(&myself) || !is_out))
         }

@@ -34,8 +34,8 @@ impl Server {
         }));
     }
 
-    /// Unwatches keys that were [taken](Session::take_watched) from a session. Concurrent writes
-    /// may still raise the flag, which is harmless.
+    /// Unwatches keys that were [taken](Session::take_watched) from a session. A concurrent write
+    /// may still mark the watch as modified, which is harmless.
     pub(crate) fn unwatch(&self, watched: (WatchedKeys, WatchFlag)) {
         let mut guard = self.data.queue_guard();
         self.unwatch_with(watched, |queue_id, key, flag| guard.lock(queue_id).unwatch(key, flag));

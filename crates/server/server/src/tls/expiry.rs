@@ -21,7 +21,7 @@ use crate::tls::Named;
 
 type Certificate = CertificateInner<Raw>;
 
-/// The longest time before the expiry at which the warnings begin.
+/// Expiry warnings begin at most this long before a certificate expires.
 const MAX_NOTICE: Duration = Duration::from_secs(30 * 86_400);
 /// Interval at which the same expiry warning is repeated.
 const REPEAT: Duration = Duration::from_secs(86_400);
@@ -96,8 +96,9 @@ impl Expiries {
         chain
     }
 
-    /// Records the expiry of the authority that has issued `chain`, or else the latest expiry in
-    /// the file. A bundle often retains authorities that have expired, and that nothing depends on.
+    /// Records the expiry time of the CA certificate that issued `chain`, falling back to the
+    /// latest expiry in the file. The earliest one is not used, because CA bundles often contain
+    /// expired certificates that nothing depends on.
     fn note_peer_authorities(&self, path: Option<&PathBuf>, chain: &[Certificate]) {
         let file = CertificateFile::PeerAuthorities;
         let Some(path) = path else { return };

@@ -21,8 +21,8 @@ use super::file::{CopyAttempt, TransientFile};
 use super::location::TransientLocation;
 use crate::memory_files::{BudgetedStorage, MemoryFiles};
 
-/// Temporary files up to this size stay in memory, and are never refused, because the store
-/// replaces its manifest through one.
+/// Temporary files of up to this many bytes are kept in memory and are always allowed, because the
+/// store needs such a file to replace its manifest.
 const SMALL_FILE: u64 = 256 << 10;
 const LOCK: &str = "lock";
 

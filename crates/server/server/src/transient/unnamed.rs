@@ -17,8 +17,8 @@ use aryavarth::disk::DiskFile;
 
 use crate::memory_files::LimitedFile;
 
-/// A file whose beginning is on a volume, and whose end may be on the heap. One thread at a time
-/// changes its length.
+/// An anonymous file that is stored on disk and overflows into heap memory when the volume is full.
+/// Only one thread may change its length at a time.
 #[derive(Debug)]
 pub(super) struct UnnamedFile {
     head: Arc<dyn DiskFile>,
@@ -31,8 +31,8 @@ impl UnnamedFile {
         UnnamedFile { head, tail }
     }
 
-    /// Returns how many of the `length` bytes at `offset` are in the head, and the offset in the
-    /// tail at which the others begin.
+    /// Splits a byte range between the file's on-disk and in-memory parts. Returns the number of
+    /// bytes that are on disk, and the offset of the remainder within the in-memory part.
     fn split(&self, offset: u64, length: usize) -> (usize, u64) {
         let boundary = self.head.length();
         let in_head = boundary.saturating_sub(offset).min(length as u64) as usize;

@@ -41,8 +41,9 @@ const MAX_FLUSH_TIME: Duration = Duration::from_millis(3);
 const REFILLED_BELOW: usize = 128 << 10;
 /// Maximum bytes of input buffered for an unauthenticated client.
 pub(super) const MAX_UNAUTHENTICATED_INPUT: usize = 20 << 10;
-/// Bytes of replies after which an unauthenticated client's tunnel is closed. The follower would
-/// keep buffering them, because it cannot tell that the login failed.
+/// An unauthenticated client's tunnel is closed once this many bytes of replies have been sent
+/// through it. The follower cannot tell that the login failed, so it would otherwise keep buffering
+/// the replies.
 const MAX_UNKNOWN_TUNNELLED: u64 = 16 << 10;
 
 pub(super) struct Connection {
@@ -58,7 +59,8 @@ pub(super) struct Connection {
     pub output: OutputBuffer,
     /// What the connection waits for before its next request is evaluated.
     pub blocked_on: Option<Wait>,
-    /// A job that starts once the output has released all replies and messages.
+    /// A background job that must not start until all earlier replies and messages are ready to be
+    /// sent.
     pub postponed_job: Option<Box<PreparedJob>>,
     pub held_invalidations: HeldInvalidations,
     pub held_messages: HeldMessages,
@@ -236,9 +238,11 @@ impl Connection {
         arrived
     }
 
-    /// Buffers the requests that follow a blocked command. If they stayed in the socket, a
-    /// disconnect could not be detected, and a departed client would still pop an element. Returns
-    /// the number of bytes read, or `None` if there are none or no command is blocked.
+    /// Reads and buffers the requests that follow a blocked command. Returns the number of bytes
+    /// read, or `None` if there are none or no command is blocked.
+    ///
+    /// Unread data in the socket would hide a disconnect, and an element could then be popped for a
+    /// client that is gone.
     pub fn read_while_blocked(&mut self) -> Option<usize> {
         let waits = matches!(self.blocked_on, Some(Wait::Keys(_)));
         if !waits
@@ -289,8 +293,9 @@ impl Connection {
         self.output.pending_bytes() > EARLY_SEND_THRESHOLD
     }
 
-    /// Returns the ready queue for this connection's next turn. A large output counts as heavy,
-    /// because one large message slows the turns of all its subscribers.
+    /// Returns whether the connection should be scheduled as light or heavy work. A connection with
+    /// a lot of pending output counts as heavy, because one large message makes all its subscribers
+    /// slow to serve.
     pub fn scheduling_class(&self) -> SchedulingClass {
         if self.has_long_output() {
             SchedulingClass::Heavy
@@ -443,10 +448,12 @@ impl Connection {
         self.blocked_on = None;
     }
 
-    /// Returns whether the client disconnected while a command was paused or blocked. Such a
-    /// command must not run, because the client may have resent it on another connection, followed
-    /// by other commands. This also cancels a wait for keys, unless the command has already run and
-    /// its reply is in flight.
+    /// Returns whether the client disconnected while its command was paused or blocked. Such a
+    /// command must not run: the client may have resent it on a new connection, and the old copy
+    /// could then take effect after later commands.
+    ///
+    /// This also cancels any wait for keys, unless the command has already run and its reply is in
+    /// flight.
     pub fn disconnected_while_blocked(&self) -> bool {
         self.peer_closed
             && match self.blocked_on {

@@ -35,11 +35,11 @@ pub(super) struct Connections {
     pub poll: Poll,
     pub slab: Slab<Connection>,
     pub tokens: HashMap<ClientId, usize>,
-    /// Connections to serve in this round.
+    /// The connections to serve in this event loop iteration.
     pub ready: ReadyConnections,
-    /// Connections whose replies wait for batches.
+    /// Connections whose replies are held until their write batches commit.
     awaiting: Vec<usize>,
-    /// Connections with messages to send at the end of the round.
+    /// Connections with push messages to send at the end of this event loop iteration.
     pub receivers: Vec<usize>,
     /// The deadlines of the connections that are blocked on keys, on the monotonic clock.
     pub key_deadlines: BTreeSet<(Duration, usize)>,
@@ -88,7 +88,8 @@ impl Connections {
     /// Retries a client's request after its records have been fetched from disk.
     pub fn retry(&mut self, client: ClientId) {
         let Some(token) = self.token_of(client) else { return };
-        // Keeps `readable`: the request is already buffered, so the socket needs no extra read.
+        // Preserve the `readable` flag. The request is already buffered, so there is no need for an
+        // extra socket read.
         let readable = self.slab[token].readable;
         self.resume(token);
         self.slab[token].readable = readable;
@@ -185,8 +186,8 @@ impl Connections {
             self.handle.wake_on_completion();
         }
         let limits = connection.output_limit(self.server.config.hot_settings());
-        // Closing must not drop the reply to a committed write. Any limit on that reply is enforced
-        // before the commit.
+        // Do not close the connection if that would drop the reply to a committed write. The size
+        // of such a reply is checked before the commit instead.
         let overflows = limits.hard > 0 && connection.output.backlog_bytes() as u64 > limits.hard
             || connection.session.exceeded_output_limit() && pending == 0;
         if overflows && !connection.ended {
@@ -203,8 +204,9 @@ impl Connections {
             self.mark_ready(token);
         }
         let connection = &mut self.slab[token];
-        // In a cluster, linger until the replies are out, because every leadership transfer closes
-        // the connections of busy clients.
+        // In a cluster, keep the socket open until its replies have been transmitted. Every
+        // leadership transfer closes connections that are still active, whose last replies could
+        // otherwise be lost.
         let finished = connection.is_finished()
             && !(self.server.cluster.is_some() && connection.must_linger());
         if finished {

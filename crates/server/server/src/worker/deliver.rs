@@ -21,8 +21,8 @@ use super::connections::{Connections, report_output_limit};
 use super::requests::MAX_UNSENT;
 use crate::dispatch::Wait;
 
-/// Number of recipients of a short message between clock checks. A large message is sent
-/// immediately, which can take a millisecond per recipient.
+/// Number of recipients to which a short message is delivered between checks of the time limit.
+/// This does not apply to large messages, which can take a millisecond per recipient.
 const AT_ONCE: usize = 64;
 /// Capacity that the delivery queue retains when it is empty.
 const KEPT: usize = 4096;

@@ -27,8 +27,8 @@ impl Connections {
         if memory == counted {
             return;
         }
-        // The memory of an internal replay counts toward the total, but never causes the replay or
-        // a client to be disconnected.
+        // Internal connections that replay a file or replication stream count toward the total
+        // client memory, but never trigger a client eviction.
         if !connection.session.request_origin().is_trusted() {
             connection.client().report_memory(memory);
         }

@@ -45,9 +45,11 @@ impl Worker {
         }
     }
 
-    /// Wakes consumers whose stream has expired, and serves blocked clients that a leadership
-    /// transfer delayed. Only queues on which this worker's connections are blocked are checked, so
-    /// the cost does not depend on the number of shards.
+    /// Wakes blocked readers whose stream has expired, and serves blocked clients that were delayed
+    /// by a leadership transfer.
+    ///
+    /// This only checks the write queues on which this worker has blocked clients, so its cost does
+    /// not grow with the number of shards.
     pub(super) fn check_awaited_queues(&mut self) {
         let waits = self.connections.slab.iter().filter_map(|(_, it)| it.session.key_wait());
         let queues: BTreeSet<QueueId> = waits.map(|wait| wait.queue_id).collect();

@@ -121,8 +121,9 @@ impl Worker {
             let wait = clock::monotonic().saturating_sub(read_at);
             self.server.stats.worker(self.number).record_reply_latency(kind, wait, 1);
         } else if !is_transaction && !done.reply.is_empty() && !is_one_reply(&done.reply) {
-            // Treat a malformed reply as it is treated for a command run on the worker. Forwarded
-            // replies were validated by the node that produced them.
+            // Handle a job's malformed reply in the same way as one produced on the worker.
+            // Forwarded replies need no check, because the node that produced them has validated
+            // them.
             tracing::error!(
                 client = done.client.0,
                 "connection closed: a stored value is malformed"

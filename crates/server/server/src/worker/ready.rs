@@ -17,15 +17,16 @@ use std::time::Duration;
 
 use super::STEP;
 
-/// Number of connections left over from earlier rounds that are served for each newly ready one.
+/// How many connections left over from earlier event loop iterations are served for each connection
+/// that has just become ready.
 const LEFT_FOR_EACH_NEW: usize = 4;
 
 /// Selects which ready queue a connection goes into, based on how expensive it is to serve.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SchedulingClass {
-    /// The connection's recent turns were short.
+    /// The connection has recently been quick to serve.
     Light,
-    /// The connection's recent turns were long, it has not been served yet, or it has a large
+    /// The connection has recently been slow to serve, has not been served yet, or has a lot of
     /// output to send.
     Heavy,
 }
@@ -33,13 +34,13 @@ pub(super) enum SchedulingClass {
 /// Tracks how long it has recently taken to serve a connection.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct RecentServiceTimes {
-    /// Number of further long turns after which the connection is classified as heavy.
+    /// How many more times the connection may be slow to serve before it is classified as heavy.
     credit: u8,
 }
 
 impl RecentServiceTimes {
-    /// Number of consecutive long turns needed to demote a consistently fast connection. One is not
-    /// enough, because the thread may have been preempted.
+    /// How many times in a row a usually fast connection must be slow to serve before it is
+    /// classified as heavy. Once is not enough, because the thread may have been preempted.
     const MAX_CREDIT: u8 = 2;
 
     pub fn add(&mut self, turn: Duration) {
@@ -109,8 +110,8 @@ impl ReadyQueue {
         tokens
     }
 
-    /// Puts back the connections that this round did not reach, ahead of those that it served only
-    /// in part.
+    /// Requeues the connections that were not served in this event loop iteration, ahead of the
+    /// ones that were partly served.
     pub fn requeue_unserved(&mut self, rest: Vec<usize>) {
         let served = std::mem::replace(&mut self.tokens, rest);
         self.tokens.extend(served);

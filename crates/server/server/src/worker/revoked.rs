@@ -31,8 +31,8 @@ impl Connections {
             let awaits_reply = connection.blocked_on == Some(Wait::Job);
             let job =
                 awaits_reply.then(|| self.server.jobs.describe_client_job(session.client().id()));
-            // Check the job before refreshing the user, which discards the rules under which the
-            // job was admitted.
+            // Check the job's permissions first, because refreshing the user discards the ACL rules
+            // under which the job was admitted.
             let is_job_lost =
                 job.flatten().is_some_and(|job| is_job_permission_revoked(acl, session, job));
             // Only direct clients' credentials are rechecked, because another node authenticated

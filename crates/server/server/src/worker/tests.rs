@@ -73,8 +73,8 @@ fn a_slow_reader_is_disconnected_only_when_it_stops_reading() {
     assert!(is_closed_at(limit * 5));
 }
 
-/// A large reply must be sent during its connection's turn, because only turns are time-limited.
-/// The rest of a round may send to any number of connections.
+/// A large reply must be sent while its own connection is being served, because only that phase of
+/// the event loop has a time limit. The other phases may send to any number of connections.
 #[test]
 #[cfg(target_os = "linux")] // Its sockets take more than `EARLY_SEND_THRESHOLD` at once.
 fn most_of_a_long_reply_is_sent_in_the_turn_of_its_connection() {

@@ -1,5 +1,5 @@
-//! Tests that a write held up by an obstacle needs no timer, because clearing the obstacle wakes
-//! its worker.
+//! Tests that a blocked write needs no timer, because its worker is woken as soon as the write can
+//! proceed.
 
 use std::io::Write;
 use std::sync::Barrier;
@@ -137,8 +137,8 @@ fn falling_below_the_data_limit_wakes_the_worker() {
     let limit_to = |bytes| data.set_only_limit(Bytes(bytes), EvictionPolicy::AllKeysRandom);
     limit_to(1 << 30);
     data.store_for_tests().set("long", vec![0_u8; 10_000]).unwrap();
-    // Count the data by hand, because no thread does so here and uncounted data delays writes for
-    // only a second.
+    // Measure the data size explicitly. This test has no background thread to do it, and writes
+    // only wait one second for a missing measurement.
     data.store_for_tests().advance_meter_scan(usize::MAX);
     limit_to(1000);
     sleeper.assert_woken_by(|| limit_to(1 << 30));

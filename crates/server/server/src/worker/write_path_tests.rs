@@ -137,7 +137,8 @@ struct InFlightState {
     /// The pending batches in order. `None` marks one that the log did not accept.
     batches: VecDeque<(BatchNumber, Option<Arc<ProposedBatch>>)>,
     takes_none: bool,
-    /// The chain whose remaining batches must all fail, because an earlier one was not logged.
+    /// The sequence of dependent batches that must all fail, because an earlier batch in it was not
+    /// logged.
     broken: Option<Chain>,
 }
 
@@ -170,8 +171,8 @@ impl Log for ScriptedLog {
     }
 }
 
-/// Identifies a batch. The chain is needed because an empty batch's number is reused by the first
-/// batch of the next chain.
+/// Identifies a batch by its chain (a sequence of dependent batches) and its number. The number
+/// alone is ambiguous, because the next chain reuses the number of an empty batch.
 type BatchKey = (Chain, BatchNumber);
 
 /// An entry in the history of operations, which is kept in the order in which they took effect.

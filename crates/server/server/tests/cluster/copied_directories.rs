@@ -10,7 +10,7 @@ use crate::replicated::{connect, run_command};
 /// The exit code of a node that is not allowed to run, and of a rejected command.
 const REFUSED: Option<i32> = Some(14);
 
-/// Plans three nodes whose `join` setting lists exactly these three.
+/// Configures, but does not start, three nodes that list each other in their `join` setting.
 fn environment() -> TestCluster {
     let mut cluster =
         TestCluster::new_unstarted(3, None).timeouts(Timeouts::Short).with_args(&["--replicated"]);

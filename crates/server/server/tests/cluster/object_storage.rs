@@ -193,9 +193,9 @@ fn a_single_server_is_restored_to_a_time_a_position_and_a_prefix() {
         run_command(&mut client, "PERSIST saved") == "1"
     });
     assert_replies(&mut client, &[(&format!("SET brief 1 PX {ttl}"), "OK")]);
-    // Ask the server for the expiration time, because its clock starts up to two seconds ahead
-    // after a crash, whereas a restored store uses the wall clock. The reply is negative if the key
-    // has already expired.
+    // Ask the server for the expiration time instead of computing it. After a crash, the server's
+    // clock can be up to two seconds ahead of the wall clock, which the restored store uses. The
+    // reply is negative if the key has already expired.
     let deadline = run_command(&mut client, "PEXPIRETIME brief").parse().unwrap_or(0);
     let deadline = SystemTime::UNIX_EPOCH + Duration::from_millis(deadline);
     let position = run_command(&mut client, "CHANGES $").split(' ').nth(1).unwrap().to_owned();

@@ -6,7 +6,7 @@ use std::sync::Barrier;
 
 use aryavarth_testkit::{Connection, Reply, TestCluster, Timeouts, eventually, eventually_some};
 
-/// Plans three nodes whose `join` setting lists all three addresses, without starting them.
+/// Configures, but does not start, three nodes that list each other in their `join` setting.
 fn template() -> TestCluster {
     let mut cluster = TestCluster::new_unstarted(3, None).timeouts(Timeouts::Medium);
     let peers: Vec<&str> = (0..3).map(|node| cluster.peer_address(node)).collect();

@@ -11,7 +11,8 @@ const KEYS: usize = 20_000;
 const KEYS_PER_COMMAND: usize = 100;
 const ELEMENTS: usize = 12_000;
 
-/// Returns the commands that build a generation of the data. The keys of one `MSET` share a slot.
+/// Returns the commands that create the given version of the test dataset. All keys in one `MSET`
+/// hash to the same slot.
 fn data(generation: usize) -> String {
     let mut commands = redis::pipe();
     for tag in 0..KEYS / KEYS_PER_COMMAND {

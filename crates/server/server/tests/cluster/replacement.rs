@@ -68,8 +68,8 @@ fn phases_logged(cluster: &TestCluster, phase: &str) -> usize {
     (0..3).map(|node| cluster.count_in_log(node, &format!("phase=\"{phase}\""))).sum()
 }
 
-/// Checks that the cluster survives a crash of the node that loads the new data, first before the
-/// commit and then during each of `phases`.
+/// Checks that the cluster survives a crash of the node that is loading the new data. The node is
+/// crashed once before the commit, and then during each of `phases`.
 fn survives(mut cluster: TestCluster, loader: impl Fn(&TestCluster) -> usize, phases: &[&str]) {
     assert_replies(&mut stage(&cluster, 0, 1), &[("REPLACEDATA COMMIT", "OK")]);
     assert_has(&cluster, 1);

@@ -100,8 +100,8 @@ fn a_node_with_writes_that_the_cluster_lost_exits_and_stays_readable() {
         .args(["get", "second:7"])
         .env_remove("ARYAVARTH_ADDR");
     assert_eq!(export.output().unwrap().stdout, b"second\n");
-    // Node 0 may have reported how far the log of node 1 had advanced before the rollback. Node 1
-    // then exits, but its next startup succeeds because no other node knows that position.
+    // Node 1 may exit once, if node 0 has reported a log position that node 1 lost in the rollback.
+    // Its next startup succeeds, because no other node knows that position.
     eventually("the others go on", || {
         if cluster.has_exited(1) {
             assert_eq!(cluster.await_exit(1), REFUSED, "{}", cluster.log(1));

@@ -17,8 +17,8 @@ const CREATE: &str = "FT.CREATE books PREFIX 1 book: SCHEMA shelf TAG page NUMER
                       place VECTOR HNSW 6 TYPE UINT8 DIM 1 DISTANCE_METRIC L2";
 const COUNT: &str = "FT.SEARCH books * LIMIT 0 0";
 const BOOKS: u8 = 90;
-/// Number of filler writes. It is more than twice the number of entries that a Raft log retains
-/// because purging so few is not worthwhile.
+/// Number of filler writes used to force a Raft log purge. A log is only purged once enough entries
+/// have accumulated, and this is more than twice that threshold.
 const FILLERS: u64 = 150;
 
 fn book(number: u8) -> String {

@@ -95,8 +95,8 @@ fn await_message(subscriber: &mut Connection, wanted: impl Fn(&str) -> bool) {
 fn subscribers_learn_of_a_new_leader_and_a_lone_node_names_none() {
     let mut watched =
         SentinelCluster::start(3, &["--sentinel-name", "mymaster jobs"], Timeouts::Short);
-    // On a busy machine, leadership may move unprompted. The test therefore assumes only that a
-    // killed leader is replaced, and that the last switch event names the reported leader.
+    // On a busy machine, the leader may change at any time. The test therefore only checks that a
+    // killed leader is replaced, and that the last `+switch-master` event names the current leader.
     let mut subscribers: Vec<[Connection; 2]> = Vec::new();
     for node in 0..3 {
         let mut by_name = watched.connect(node);

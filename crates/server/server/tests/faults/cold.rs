@@ -54,9 +54,10 @@ impl Cold {
         self.client.exchange(&bytes, lines.len())
     }
 
-    /// Evicts all pages, sends the lines and returns the last reply, asserting that no worker
-    /// waited for the disk. Any other thread may load the pages, because a script may move to its
-    /// own thread and maintenance may get there first.
+    /// Evicts all pages from memory, sends the commands, and returns the last reply.
+    ///
+    /// Asserts that no worker blocked on the disk. The pages may be loaded by any other thread,
+    /// such as a script thread or background maintenance.
     fn send_cold(&mut self, lines: &[&str]) -> Reply {
         let loaded = self.disk.bytes_loaded();
         let waits = self.disk.cold_reads_of(WORKERS);

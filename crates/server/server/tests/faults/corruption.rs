@@ -70,7 +70,8 @@ fn a_field_remains_if_the_last_deadline_of_its_hash_cannot_be_read() {
     let late = 4_102_444_800_000_u64;
     let long = "x".repeat(9000);
     run(&mut client, &format!("HSETEX h PXAT {early} FIELDS 2 a 1 long {long}")).unwrap();
-    // The long field name forces the field's expiration time into a record of its own.
+    // Use a long field name, which forces the field's expiration time to be stored in a separate
+    // record.
     run(&mut client, &format!("HSETEX h PXAT {late} FIELDS 1 last{long} 2")).unwrap();
     corrupt(&disk, &[&late.to_be_bytes()[..], b"last"].concat());
     assert_eq!(error_code(&run(&mut client, "HDEL h a").unwrap_err()), "IOERR");

@@ -55,12 +55,11 @@ impl Client {
         has_stored
     }
 
-    /// Sends the commands that `add` returns for 1, 2, … until the disk stays full. After a
-    /// refusal, compaction may still free some space.
+    /// Sends the commands `add(1)`, `add(2)`, and so on until the disk stays full. A single
+    /// rejection is not enough, because compaction may still free some space.
     ///
-    /// Refusals do not count until more than `least` commands have succeeded, because the
-    /// collection of an earlier step may still occupy the disk while it is removed in the
-    /// background.
+    /// Rejections are ignored until more than `least` commands have succeeded, because data from an
+    /// earlier step may still be being deleted in the background.
     fn fill(&mut self, least: usize, add: impl Fn(usize) -> String) {
         let mut numbers = 1_usize..;
         let mut stores_next =
@@ -330,8 +329,8 @@ fn trim_at_once(client: &mut Client) {
 /// Checks that reading a stream without acknowledging is rejected before the pending entries, which
 /// are live data, use up the space reserved for deletes.
 fn read_without_acknowledging(client: &mut Client) {
-    // Updates may also use the free space that a leader leaves, and whatever the reserve holds
-    // beyond its shares. On a small volume, that can be enough for all pending entries of one
+    // Use several consumer groups. Updates may also use the leader's free space margin and any
+    // surplus in the disk reserve, which on a small volume can hold all the pending entries of one
     // group.
     let groups = ["group", "second", "third", "fourth"];
     for group in &groups[1..] {
@@ -372,8 +371,9 @@ fn write_more_than_fits(client: &mut Client) {
     client.await_space();
 }
 
-/// The tombstones of small keys take more space than is free, although the disk is far from full.
-/// `FLUSHALL` writes them in several batches, which a transaction cannot do.
+/// Tests deleting many small keys whose tombstones need more than the free space, although the disk
+/// is far from full. A plain `FLUSHALL` copes by writing several batches, which is not possible
+/// inside a transaction.
 fn flush_small_keys(client: &mut Client) {
     for batch in 0..150 {
         let pairs: String = (0..100).map(|key| format!(" {batch:040}:{key:040} 1")).collect();
@@ -486,7 +486,8 @@ fn a_replicated_server_refuses_or_splits_batches_that_exceed_its_disks() {
     on_replicated_server(3, flush_small_keys);
 }
 
-/// The entries that the missing follower lacks must not keep the other nodes from compacting.
+/// Log entries retained for a follower that is down must not prevent the other nodes from
+/// compacting.
 #[test]
 #[ignore = "needs root"]
 fn a_full_replicated_server_is_drained_while_a_follower_is_down() {

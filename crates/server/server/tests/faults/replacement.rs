@@ -12,8 +12,8 @@ use redis::{Connection, Pipeline, RedisResult};
 
 use crate::machine::{SimDiskServer, error_code, run};
 
-/// Returns the commands that build one generation of the data. Some keys exist in every generation,
-/// and others only in this one.
+/// Returns the commands that create one version of the test dataset. Some keys exist in every
+/// version, and others only in this one.
 fn data(name: &str, strings: usize) -> Pipeline {
     let mut commands = redis::pipe();
     let library =

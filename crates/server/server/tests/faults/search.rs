@@ -11,8 +11,8 @@ use crate::machine::{SimDiskServer, run};
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 const TAGS: [&str; 2] = ["old", "new"];
 
-/// Starts a server that does not sync its writes, so that only a checkpoint keeps the store from
-/// falling behind the search index.
+/// Starts a server that does not sync its writes. After a crash, the store could then be older than
+/// the search index, unless a checkpoint has made the writes durable.
 fn start(disk: &SimDisk) -> SimDiskServer {
     SimDiskServer::start_with(disk, |config| {
         (config.durability, config.search_buffer_size) = (Durability::Os, Bytes(1 << 10));

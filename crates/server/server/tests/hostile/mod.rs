@@ -127,8 +127,8 @@ fn a_malformed_stored_value_is_not_restored() {
     // This list payload contains one item fewer than its header claims.
     let list =
         sealed::encode_restore_payload(b"list", b"\x02\0\0\0\x01a\x01", ValueType::List.tag());
-    // Restoring a forged root record of a large collection would give the client access to another
-    // key's elements.
+    // Forge the record that points to a large collection's elements. If `RESTORE` accepted it, the
+    // client could read another key's elements.
     let root = sealed::encode_restore_payload(b"ab", b"\x01ab12345678", ValueType::List.root_tag());
     for payload in [list, root] {
         let restore = request(&[b"RESTORE", b"ab", b"0", &payload]);
@@ -214,8 +214,8 @@ fn a_long_pipeline_is_answered_though_the_client_reads_only_at_its_end() {
     }
 }
 
-/// The opposite case, that a slow reader stays connected, is covered in simulated time by a unit
-/// test of the worker.
+/// Covers only a client that has stopped reading. A worker unit test checks, in simulated time,
+/// that a client that reads slowly stays connected.
 #[test]
 fn a_client_that_reads_nothing_for_too_long_is_disconnected() {
     // Backpressure pauses the requests before the soft limit is reached, so that limit alone would

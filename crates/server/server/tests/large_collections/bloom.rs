@@ -31,8 +31,8 @@ fn an_addition_to_a_filter_of_100_mb_writes_only_its_chunks() {
         "added",
     );
     let after = written(&mut test);
-    // At most 10 records are expected: one chunk for each of the item's 8 bits, plus the root and
-    // owner records.
+    // Expect at most 10 records: one chunk for each of the item's 8 bits, plus the filter's two
+    // metadata records.
     let records = after.0 - before.0;
     let bytes = after.1 - before.1;
     assert!((3..=10).contains(&records) && bytes < 6000, "{records} records, {bytes} bytes");

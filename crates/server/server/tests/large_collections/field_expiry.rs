@@ -37,8 +37,8 @@ fn expired_fields_are_invisible_and_then_removed() {
     steps.push(ModelStep::integer("HLEN hash".to_owned(), 2 * FIELDS));
     test.run(&steps, "at the beginning");
 
-    // Expect the owner record, one element for each persistent field, and two for each field with a
-    // TTL.
+    // Expect one metadata record for the hash, one element for each persistent field, and two for
+    // each field with a TTL.
     test.stop();
     assert_eq!(test.count_elements(), 1 + fields + 2 * fields);
     test.start();

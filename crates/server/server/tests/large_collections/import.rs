@@ -14,8 +14,8 @@ fn imported_hashes_can_be_large() {
         ModelStep::integer("HLEN hash".to_owned(), 2),
     ];
     test.run(&steps, "at the beginning");
-    // Only the owner record and two fields remain, because the elements of the overwritten hash are
-    // removed.
+    // Only the new hash's two fields and its metadata record remain, because the elements of the
+    // overwritten hash are removed.
     test.await_elements(3);
     test.start();
     let steps = [

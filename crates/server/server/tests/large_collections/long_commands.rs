@@ -13,8 +13,8 @@ use super::Test;
 use crate::embedded::InProcessServer;
 use crate::test_disk::TestDisk;
 
-/// Number of record reads after which a command is sure to be partway through the items of its
-/// list.
+/// Number of record reads after which a command is guaranteed to have started, but not finished,
+/// reading the list's items.
 const AMONG_ITEMS: usize = 20;
 /// Delay between the requests of a continuously writing client.
 const PAUSE: Duration = Duration::from_millis(5);

@@ -5,8 +5,8 @@ use super::step::ModelStep;
 
 /// Number of stream entries, which is more than a sweep removes in one batch.
 const ENTRIES: usize = 600;
-/// Number of stored elements that do not belong to the group: the owner record, the stream's state,
-/// and three pieces for each block of 100 entries.
+/// Number of stored elements that do not belong to the consumer group: two metadata records for the
+/// stream, and three records for each block of 100 entries.
 const OTHERS: u64 = 1 + 1 + 3 * 6;
 
 fn ids() -> impl Iterator<Item = String> {

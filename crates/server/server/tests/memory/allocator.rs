@@ -31,7 +31,8 @@ thread_local! {
 pub struct MemoryPeaks {
     pub allocated: isize,
     pub counted: isize,
-    /// Bytes allocated in excess of [`FACTOR`] times the peak amount charged before the allocation.
+    /// Peak unaccounted memory in bytes: the amount by which allocations exceeded [`FACTOR`] times
+    /// the most that had been charged to clients up to then.
     pub uncounted: isize,
 }
 

@@ -131,8 +131,8 @@ pub struct CaseSizes {
 }
 
 impl CaseSizes {
-    /// Returns whether these sizes lengthen any argument of `case` or, if they specify no lengths,
-    /// whether the case contains a repetition.
+    /// Returns whether these sizes make `case` any larger. If they specify long arguments, the case
+    /// must have such an argument. Otherwise, it must contain a repeated group.
     pub fn enlarges(&self, case: &MemoryCase) -> bool {
         let text = case.fixtures() + &case.text;
         let few = CaseSizes { many: 2, ..*self };

@@ -115,8 +115,8 @@ fn check(chosen: &str, shapes: impl IntoIterator<Item = CaseSizes>) {
     assert!(cases.len() >= chosen.split(',').count(), "a text of {chosen} is in no case");
     for shape in shapes {
         let mut observed = Observed::start();
-        // Skip cases that this shape does not enlarge, except that the shape in which all arguments
-        // are long runs every case.
+        // Skip the cases that these argument sizes do not affect. Every case still runs once, when
+        // all kinds of arguments are long.
         let cases = cases.iter().filter(|case| shape.long == KINDS || shape.enlarges(case));
         for (number, case) in (1..).zip(cases) {
             for attempt in 1..=ATTEMPTS {

@@ -20,8 +20,8 @@ fn requests(text: &str, many: usize) -> Vec<Command> {
     CaseSizes { long: &["label"], width: 0, many }.requests(text, &[])
 }
 
-/// Sends the requests, asserts that the server's allocations stay below `MOST`, and returns the
-/// first error reply.
+/// Sends the requests, asserts that the server's allocations stay below `MAX_ALLOCATED`, and
+/// returns the first error reply.
 #[track_caller]
 fn attack(host: &MeasuredServer, requests: &[Command]) -> Option<String> {
     let mut error = None;

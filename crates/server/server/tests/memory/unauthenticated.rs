@@ -16,8 +16,8 @@ use super::host::{MeasuredServer, parse_command};
 /// Memory limit for each unauthenticated plaintext connection, in bytes, as documented in
 /// docs/security.md.
 const PLAIN: isize = 64 << 10;
-/// Memory limit in bytes, for both nodes together, for a connection whose failed login at a
-/// follower is rechecked by the leader.
+/// Memory limit in bytes for an unauthenticated connection that a follower tunnels to the leader to
+/// retry its login. The limit covers both nodes together.
 const TUNNELLED: isize = 1 << 20;
 const WITH_TLS: isize = 192 << 10;
 /// Bytes that a worker thread needs for the request it is evaluating, regardless of its number of

@@ -30,7 +30,8 @@ impl Planted {
         Planted { client: server.client(), server, subjects }
     }
 
-    /// Makes all subsequent contained work panic if its subject starts with one of `lines`.
+    /// Injects a panic into every later panic-isolated operation whose description starts with one
+    /// of `lines`.
     fn plant(&self, lines: &str) {
         let new = self.subjects.with_extension("new");
         fs::write(&new, lines).unwrap();

@@ -175,8 +175,8 @@ fn an_index_that_fills_its_container_refuses_writes_and_opens_again() {
     let server = container.start(&[]);
     let mut client = server.client();
     assert_eq!(client.call(&[b"DBSIZE"]).as_u64(), Some(keys as u64));
-    // Log replay has replaced the index tables loaded from the checkpoint, and their memory must
-    // not remain as fragmentation.
+    // Log replay replaces the index tables that were loaded from the checkpoint. Check that the old
+    // tables' memory was released instead of remaining as fragmentation.
     let unused: i64 = client.info_field("mem_fragmentation_bytes").parse().unwrap();
     assert!(unused < 14 << 20, "{unused}");
     for request in 0..10 {

@@ -20,8 +20,8 @@ fn start(settings: &[(&str, &str)]) -> (InProcessServer, Connection) {
     (server, client)
 }
 
-/// Adds `count` elements that are too long for blocks to the collection `key`. With `MSET`, it
-/// instead writes `count` tiny keys prefixed with `key`.
+/// Grows the index by adding `count` elements to the collection `key`, each long enough to need its
+/// own record. With `MSET`, writes `count` tiny keys prefixed with `key` instead.
 pub fn add_index_entries(client: &mut Connection, command: &str, key: &str, count: usize) -> Reply {
     let element = |number: usize| match command {
         "MSET" => vec![format!("{key}:{number}"), "1".to_owned()],

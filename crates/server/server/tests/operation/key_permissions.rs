@@ -89,8 +89,8 @@ fn no_command_shows_a_value_to_a_user_that_may_not_read_it() {
     let mut all: Vec<String> = redis::cmd("COMMAND").arg("LIST").query(&mut client).unwrap();
     all.retain(|command| !DISRUPTIVE.contains(&command.as_str()));
     probes.extend(all.iter().map(|command| Probe::send(&service, "app", command)));
-    // The authorized probes start last, so once they see the value, the others have had enough time
-    // to see it too.
+    // Start the authorized clients last. Once they have seen the value, the unauthorized ones have
+    // had enough time to see it too if it leaked.
     let mut allowed = SHOWING.map(|command| Probe::send(&service, "reader", command));
     eventually("a reader of all keys sees the value", || {
         write();

@@ -107,8 +107,8 @@ fn an_unknown_encoding_stops_the_start() {
     assert!(error.contains(wanted), "{error}");
 }
 
-/// The order matters because a Redis that has replicated from this server holds index definitions
-/// among its function libraries.
+/// Index definitions must be loaded after function libraries. A Redis that once replicated from
+/// this server stores older index definitions as libraries, which must not take precedence.
 #[test]
 fn indexes_follow_the_libraries_also_in_a_file_without_keys() {
     let whole = fs::read(fixture("7.4", APPEND_ONLY[1])).unwrap();

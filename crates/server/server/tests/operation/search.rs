@@ -282,8 +282,8 @@ fn each_index_has_its_own_cursors() {
     run(client, &format!("FT.CURSOR READ j {cursor}"));
 }
 
-/// A Raft snapshot writes the nodes of a JSON document after its root record, and the index must
-/// pick them up.
+/// A Raft snapshot writes a JSON document's key before its contents. The search index must still
+/// pick up the contents when they arrive.
 #[test]
 fn a_document_is_found_if_its_nodes_are_written_after_its_root() {
     let service = super::service::Service::start(&[]);

@@ -45,9 +45,10 @@ fn conversations_of_any_kind() {
     run_with_random_inputs(400, 600, fuzzing::conversation);
 }
 
-/// Runs a fuzz target on each of its seed files, both unchanged and with random bit flips. All
-/// seeds other than past findings must be valid input, so that the fuzzer gets past the initial
-/// checks.
+/// Runs a fuzz target on each of its seed files, both unchanged and with random bit flips.
+///
+/// Seeds must be valid input, so that the fuzzer gets past the initial checks. Seeds that reproduce
+/// past bugs are exempt.
 fn replay(name: &str, target: fn(&[u8]) -> usize) {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../tests/fuzz/seeds").join(name);
     for file in std::fs::read_dir(folder).unwrap().map(Result::unwrap) {

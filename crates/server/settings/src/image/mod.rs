@@ -26,8 +26,9 @@ use crate::redis::{Directive, NO_SENTINEL, RedisInvocation};
 use crate::table::Config;
 use crate::types::Switch;
 
-/// Selects which image variables are honored: `none`, `protections` (set by the image) or `all`
-/// (set by the entry point if the container has no command).
+/// The environment variable that selects which of the container image's Redis variables are
+/// honored. Its values are `none`, `protections` (the image's default) and `all` (set by the
+/// entrypoint if the container has no command).
 pub const IMAGE_VARIABLE: &str = "ARYAVARTH_IMAGE_VARIABLES";
 
 const USUAL_PORT: &str = "6379";
@@ -86,8 +87,8 @@ impl<'a> ImageConfig<'a> {
         Ok(Some(image))
     }
 
-    /// Finalizes `config` after all other sources have been applied, and returns the security
-    /// protections that the variables request.
+    /// Finalizes `config` after all other sources have been applied. Returns the security features,
+    /// such as a password or TLS, that the environment variables ask for.
     pub fn finish(mut self, config: &mut Config) -> Result<Vec<ProtectionRequest>, ConfigProblem> {
         self.requests.extend(password::apply(&self.variables, config)?);
         // Drop duplicates, because a variable and a file may both disable the same command.
@@ -235,8 +236,8 @@ impl<'a> ImageConfig<'a> {
         Ok(())
     }
 
-    /// Collects the variables that request a security protection, including those whose names only
-    /// resemble a known variable.
+    /// Collects the environment variables that ask for a security feature, such as a password or
+    /// TLS. Likely misspellings of known variables are included.
     fn read_requests(&mut self) -> Result<(), ConfigProblem> {
         let tls = self.variables.get(&["TLS_ENABLED"])?;
         let is_tls_off = tls.is_some_and(|tls| parse_switch(&tls.text) == Some(Switch::No));

@@ -68,8 +68,9 @@ const CLAMPED_SETTINGS: [&str; 13] = [
     "unixsocketperm",
 ];
 
-/// Security settings that must not be empty outside a file. Redis does not have them, so no script
-/// written for Redis leaves them empty on purpose.
+/// Security settings for which an empty value is an error, except in a configuration file. These
+/// settings do not exist in Redis, so rejecting empty values cannot break a script written for
+/// Redis.
 const NEVER_EMPTY: [&str; 2] = ["cluster-secret-file", "sentinel-password"];
 
 /// A Redis option from a source other than the configuration file or command line, such as an image

@@ -9,7 +9,8 @@ use super::rule::ValueRule::{Switch, Text, Whole, Word};
 
 pub struct RestrictedOption {
     pub option: RedisOption,
-    /// Returns whether the server already behaves as a given non-default value requests.
+    /// Returns whether a non-default value can be accepted, because the server already behaves as
+    /// that value asks.
     holds: fn(&Config, &str) -> bool,
     pub what: &'static str,
     pub advice: &'static str,

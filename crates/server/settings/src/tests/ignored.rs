@@ -99,9 +99,9 @@ fn a_node_announces_the_address_that_redis_would() {
     }
 }
 
-/// Before adding an option to an ignored group, make sure that ignoring it is visible to clients
-/// only through timing, statistics or more data being retained. Otherwise, it belongs in `table.rs`
-/// or `restricted.rs`.
+/// Fails when an option is added to the ignored list, to force a review. An option may only be
+/// ignored if clients can notice that solely through timing, statistics or extra data being
+/// retained. Any other option belongs in `table.rs` or `restricted.rs`.
 #[test]
 fn only_reviewed_options_are_ignored() {
     let ignored: Vec<&str> =

@@ -68,7 +68,7 @@ impl Context {
         }
     }
 
-    /// Returns whether the command, when given no address, can only be meant for a store's files.
+    /// Returns whether the command works only on a store's files when no server address is given.
     fn needs_directory(&self) -> bool {
         matches!(self.command, "verify" | "compact" | "log" | "keyspaces" | "cluster")
     }

@@ -120,8 +120,9 @@ impl Consumer<'_> {
                 "now" | "$" => {
                     text(&self.ask(shard, cmd("CHANGES").arg("$"))?, "position").to_owned()
                 }
-                // A single exact position dates from before sharding was enabled, so it applies
-                // only to shard 1. Newer shards are read from the beginning.
+                // A single position without a shard number was recorded before sharding was
+                // enabled, so it applies only to shard 1. The other shards are read from the
+                // beginning.
                 exact if exact.contains('-') && !exact.ends_with("-0") && shard > 1 => {
                     BEGINNING.to_owned()
                 }

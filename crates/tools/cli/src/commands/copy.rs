@@ -142,10 +142,11 @@ struct Source {
     /// notifications do not name the database, so a key that appears deleted may belong to a
     /// different one.
     copied: Option<SeenKeys>,
-    /// The source's expired-keys counter at the start of the last catch-up round, if available.
+    /// The source's count of expired keys at the start of the last pass over changed keys, if
+    /// available.
     expired: Option<u64>,
-    /// The source's write counter at the start of the last catch-up round, if available. It is only
-    /// recorded when several databases are copied.
+    /// The source's count of write commands at the start of the last pass over changed keys, if
+    /// available. It is only recorded when several databases are copied.
     writes: Option<u64>,
 }
 
@@ -180,7 +181,7 @@ impl Source {
         keys
     }
 
-    /// Fails if clients have written to the source since the last catch-up round.
+    /// Fails if clients have written to the source since the changed keys were last copied.
     fn check_no_new_writes(&mut self, name: &str) -> Result<()> {
         self.changes.collect()?;
         self.changes.check_leaders()?;
@@ -269,8 +270,8 @@ impl Copy<'_, '_> {
         let begun = now();
         let mut entries = Vec::new();
         loop {
-            // Check the deadline before the round rather than after it, because one slow round does
-            // not prove that clients are still writing.
+            // Check the deadline before copying the changed keys rather than afterwards, because a
+            // single slow pass does not prove that clients are still writing.
             let is_last = begun.elapsed() > FOLLOW_TIMEOUT;
             self.copy_catalog(link, &mut entries)?;
             self.filler.submit()?;

@@ -27,9 +27,10 @@ use crate::logical_backup;
 use crate::output::{Output, OutputStyle, pluralize};
 use crate::progress::{Progress, Unit};
 
-/// Maximum length of an input line, in bytes. It allows for the longest key and value with every
-/// byte escaped as `\u00xx`, plus the field names. Values get extra room, because collections of
-/// short elements expand even more in JSON.
+/// Maximum length of an input line, in bytes.
+///
+/// It fits the longest key and value with every byte escaped as `\u00xx`, plus the JSON field
+/// names. Values get extra room, because collections of short elements expand even more in JSON.
 const MAX_LINE_LENGTH: usize = 6 * MAX_KEY_LENGTH + 16 * MAX_VALUE_LENGTH + 1024;
 
 /// Runs `import`. Fails with [`Exit::Input`] if a line is invalid.

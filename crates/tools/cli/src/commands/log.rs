@@ -156,8 +156,8 @@ pub fn run(arguments: &Log, context: &Context, output: &mut Output) -> Result<()
     printed
 }
 
-/// If `record` is the root of a large collection, replaces its value with the collection's
-/// elements. `large` is initialized on first use.
+/// If `record` refers to a large collection that is stored as separate elements, replaces its value
+/// with those elements. `large` is initialized on first use.
 fn resolve(
     record: &mut LogRecord,
     context: &Context,
@@ -183,8 +183,8 @@ fn resolve(
         Record { key: key.clone(), value: std::mem::take(value), tag, version: None, expires_at };
     (record.tag, *value) =
         value_type.map_or((tag, Vec::new()), |it| (it.tag(), it.identifying_prefix()));
-    // Omit the value of a module type. Every update rewrites the root, so all of those records
-    // would misleadingly show the latest body.
+    // Omit the value of a module type. Each update logs a new record that points to the same
+    // separately stored data, so all of those records would misleadingly show the latest value.
     if is_module(tag) {
         return Ok(Content::Unknown);
     }

@@ -157,8 +157,8 @@ impl Context {
         Ok(selected)
     }
 
-    /// Marks the files for a Redis in `directory`, which will lack this command's writes, and
-    /// warns.
+    /// Marks the RDB and append-only files in `directory` as outdated, because they will not
+    /// contain this command's writes, and prints a warning.
     fn mark_files_outdated(&self, directory: &Path) -> Result<()> {
         let marked = mark_files_outdated(directory).map_err(|error| {
             Failure::from_file_error("mark the files for a Redis in", directory, &error)
@@ -177,8 +177,8 @@ impl Context {
     /// Selects the keyspace given with `--keyspace`. Fails with [`Exit::NotFound`] if it does not
     /// exist.
     pub fn select_keyspace(&self, store: KvStore) -> Result<Directory> {
-        // Allow reads of an explicitly named keyspace even in a half-replaced store, so that data
-        // can be rescued when the server cannot start.
+        // Reads with `--keyspace` are allowed even if a dataset replacement was interrupted, so
+        // that data can be rescued when the server cannot start.
         if self.keyspace.is_none() || self.may_write() {
             reject_partial_replacement(&store)?;
         }
@@ -264,7 +264,8 @@ fn refuse_database(address: &Address, command: &Command) -> Result<()> {
         Command::Migrate(migrate) => migrate.replace,
         _ => return Ok(()),
     };
-    // Tolerate `/0` unless data is being replaced, because most application URLs end that way.
+    // Accept a URL that selects database 0, because most application URLs end in `/0`. It is still
+    // rejected if the command would replace data.
     let Some(number) = address.database.filter(|number| *number > 0 || replaces) else {
         return Ok(());
     };

@@ -87,9 +87,11 @@ impl SkipReport {
         Ok(())
     }
 
-    /// Waits for all pending writes, closes the target, and warns about each key that it could not
-    /// store. Returns the number of stored keys and the first error, with an error in `read` taking
-    /// precedence.
+    /// Waits for all pending writes, closes the target, and warns about each key that could not be
+    /// stored.
+    ///
+    /// Returns the number of stored keys and the first error. An error from reading the source,
+    /// passed as `read`, takes precedence.
     pub fn finish(
         &mut self,
         mut filler: BatchWriter<'_>,
@@ -151,8 +153,8 @@ impl SkipReport {
     /// `--skip-unreadable` was given. Other losses, such as keys of unknown types, are errors with
     /// `--strict` and warnings otherwise.
     pub fn warn_or_fail(&self, arguments: &Import, style: OutputStyle) -> Result<()> {
-        // Libraries that could not be listed were already warned about, so they matter here only
-        // with `--strict`.
+        // A warning has already been printed if the source refused to list its libraries, so that
+        // case only counts as a loss with `--strict`.
         let are_skipped = self.libraries > 0 || self.libraries_unknown && arguments.strict;
         let message = match self.unfit() {
             0 if are_skipped => "libraries of functions were not copied".to_owned(),

@@ -14,8 +14,8 @@ use crate::remote::{CommandEffect, Endpoint};
 pub(super) const INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum number of polls before giving up, which amounts to two minutes.
 pub(super) const CHECKS: usize = 600;
-/// Number of consecutive polls without a topology or leader change after which no further shard
-/// split is expected.
+/// The cluster is assumed to have finished splitting shards once this many consecutive polls show
+/// no topology or leader change.
 const STABLE_CHECKS: usize = 5;
 
 /// Creates a cluster from `nodes`, and waits until all replicas are in place.

@@ -149,8 +149,8 @@ impl TrackedNode {
         if !matches!(self.means, DetectionMethod::Tracking) {
             return Ok(());
         }
-        // Ping twice. The server sends invalidations at the end of an event loop iteration, so
-        // those from the same iteration arrive after the first reply.
+        // Send two `PING`s. The server pushes invalidations at the end of an event loop iteration,
+        // so some may arrive after the first reply, but all arrive before the second.
         for _ in 0..2 {
             let ping = cmd("PING").packed();
             self.link

@@ -150,9 +150,10 @@ fn known_nodes(link: &mut ServerConnection) -> Result<Vec<NodeAddress>> {
     Ok(nodes)
 }
 
-/// Runs `read` and, in a cluster, retries it while it fails with [`Exit::Unreachable`], until the
-/// endpoint's timeout expires. A long-running `read` can reset that timeout whenever it makes
-/// progress.
+/// Runs `read`, retrying it during a cluster failover.
+///
+/// Failures with [`Exit::Unreachable`] are retried until the endpoint's timeout expires. A
+/// long-running `read` can reset that timeout whenever it makes progress.
 pub fn retry_across_failovers<T>(
     link: &mut ServerConnection,
     mut read: impl FnMut(&mut ServerConnection, &mut LeaderRetryTimer) -> Result<T>,

@@ -99,8 +99,9 @@ impl Endpoint {
         Ok(Endpoint { style, ..Endpoint::with_login(arguments, address, login)? })
     }
 
-    /// Creates the endpoint for the `cli` subcommand. If no password is given explicitly, it
-    /// follows `redis-cli` and uses the single value before the URL's `@`, or else `fallback`.
+    /// Creates the endpoint for the `cli` subcommand. As in `redis-cli`, a URL of the form
+    /// `secret@host` supplies a password rather than a user name. `fallback` is used if no password
+    /// is given at all.
     pub fn from_cli_args(
         arguments: &ConnectionArgs,
         mut address: Address,

@@ -54,8 +54,8 @@ pub fn rejected_write(
     RejectedRecord { before: number as u64, is_unfit: is_about_record(error), failure }
 }
 
-/// Returns whether Aryavarth rolled back a transaction because a single record exceeded a limit.
-/// Reasons that affect all records are recognized by their leading error code, such as `MISCONF`.
+/// Returns whether an error means that the server rolled back a transaction because one record
+/// exceeded a limit. Errors that would affect every record, such as `MISCONF`, do not count.
 pub fn is_rollback_caused_by_record(error: &ErrorReply) -> bool {
     error.abort_cause().is_some_and(|cause| cause.code().contains(char::is_lowercase))
 }

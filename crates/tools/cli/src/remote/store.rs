@@ -247,9 +247,9 @@ fn count_prefix(link: &mut ServerConnection, prefix: &[u8], seen: &mut SeenKeys)
     Ok(count)
 }
 
-/// Calls `each` for every key on one node that is not yet in `seen`. A key is marked as seen only
-/// when it is delivered, so a scan that is retried after a failover picks up the keys that were
-/// interrupted.
+/// Calls `each` for every key on one node that is not yet in `seen`. A key is only added to `seen`
+/// when it is passed to `each`, so retrying the scan after a failover neither skips nor repeats
+/// keys.
 fn list_node(
     link: &mut ServerConnection,
     query: &Query<'_>,

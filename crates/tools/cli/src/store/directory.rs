@@ -57,9 +57,10 @@ fn changes(store: &KvStore) -> Option<Keyspace> {
     (keyspace.number() == CHANGES.number).then_some(keyspace)
 }
 
-/// Marks a gap in the change stream. Call this before writing directly to a server's store, so that
-/// consumers learn that changes are missing, and neither the server nor its replicas resume
-/// replication from a stale position.
+/// Marks a gap in the change stream. Call this before writing directly to a server's store.
+///
+/// The gap tells consumers that changes are missing, and keeps the server and its replicas from
+/// resuming replication at a stale position.
 pub fn invalidate_change_stream(store: &KvStore) -> Result<()> {
     if let Some(keyspace) = changes(store) {
         keyspace.remove(change_stream_head_key(ShardId(1)))?;

@@ -75,9 +75,11 @@ impl Batch {
     }
 }
 
-/// Writes the elements of a large collection to a directory, and adds its owner to `batch`. Returns
-/// the root and its tag, which `batch` must store at `key`, or `None` if the value remains one
-/// record.
+/// Splits a large collection into element records, writes them to a local store, and adds the
+/// collection's metadata to `batch`.
+///
+/// Returns the value and tag that the caller must store at `key` to refer to the elements, or
+/// `None` if the collection is not split.
 fn write_elements(
     directory: &Directory,
     (key, value, tag): (&[u8], &[u8], ValueTag),

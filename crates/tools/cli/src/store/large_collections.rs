@@ -45,9 +45,11 @@ impl LargeCollections {
         self.store.is_some() && keyspace == ELEMENTS.name
     }
 
-    /// Expands the root of a large collection into the complete value, or into just its type if
-    /// `detail` excludes values. Other records are returned unchanged. Returns `None` if the
-    /// collection has no elements, because a server treats such a key as missing.
+    /// Loads the complete value of a large collection that is stored as separate elements, or just
+    /// its type if `detail` excludes values. Other records are returned unchanged.
+    ///
+    /// Returns `None` if the collection has no elements, because a server treats such a key as
+    /// missing.
     pub fn resolve(
         &self,
         record: Record,

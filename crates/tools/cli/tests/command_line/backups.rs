@@ -75,7 +75,8 @@ fn a_server_keeps_its_data_unless_all_of_a_backup_arrives() {
         let whole = fs::read(&file).unwrap();
         fs::write(&file, &whole[1..]).unwrap();
         crate::aryavarth().arg("--dir").arg(place.path("copy")).arg("verify").assert().code(3);
-        // Corrupting the seal does not affect a restore, which reads only its name.
+        // Skip the file that marks the backup as complete. A restore only reads its name, so
+        // corrupting it has no effect.
         if !file.to_str().unwrap().contains("/seal") {
             run_cli_at(port, &place, &["restore", "copy", "--replace"])
                 .code(3)

@@ -31,9 +31,11 @@ impl Source {
         Source { place, server, address: format!("127.0.0.1:{port}") }
     }
 
-    /// Starts a proxy to the server and returns its address. The proxy issues concurrent writes for
-    /// every request that it forwards, from the first `SCAN` until the import has begun `rounds`
-    /// catch-up rounds.
+    /// Starts a proxy to the server and returns its address.
+    ///
+    /// The proxy simulates a busy source by issuing writes alongside every request that it
+    /// forwards. It does so from the first `SCAN` until the import has begun `rounds` passes over
+    /// the changed keys.
     fn with_writes(&self, rounds: usize) -> String {
         let writer = Writer { connection: self.server.client(), writes: 0, rounds };
         let writer = Arc::new(Mutex::new(writer));
@@ -71,8 +73,8 @@ fn forward(mut client: &TcpStream, mut server: &TcpStream, writer: &Mutex<Writer
 struct Writer {
     connection: Connection,
     writes: usize,
-    /// Number of catch-up rounds during which to keep writing. Each round is recognized by its
-    /// `FUNCTION DUMP`.
+    /// Number of the import's passes over changed keys during which to keep writing. Each pass is
+    /// recognized by the `FUNCTION DUMP` that it sends.
     rounds: usize,
 }
 

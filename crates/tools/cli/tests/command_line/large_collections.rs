@@ -141,7 +141,7 @@ fn large_collections_are_reassembled() {
     assert_eq!(call(&mut connection, "HLEN hash"), ":101");
     drop(connection);
     assert_eq!(server.terminate(), Some(0));
-    // The count consists of the blocks that hold 601 fields, items and members, plus one owner
+    // The count includes the blocks that hold the 601 fields, items and members, plus one metadata
     // record per collection.
     assert_eq!(other.text(&["--keyspace", "elements", "count"]), "174\n");
     assert_eq!(other.json(&["get", "hash"])["value"]["more"], "1");

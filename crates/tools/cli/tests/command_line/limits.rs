@@ -40,9 +40,11 @@ static LIMITS: [Limits; 3] = [
     },
 ];
 
-/// Pairs of `;`-separated writes and a command that reads back their result. `?` stands for the
-/// longest string with which the server accepts the writes. A write containing `#` is repeated with
-/// 1, 2 and 3 in its place, so that the value can outgrow the limits of a single write.
+/// Test cases, each a list of `;`-separated writes and a command that reads back their result.
+///
+/// `?` stands for the longest string that the server accepts there. A write containing `#` is sent
+/// three times, with `#` replaced by 1, 2 and 3, so that the value can grow beyond what a single
+/// write allows.
 const WRITES: &[(&str, &str)] = &[
     ("SET ? 1", "DBSIZE"),
     ("HSET h? 1 1", "DBSIZE"),
@@ -187,7 +189,8 @@ fn a_cluster_restores_the_largest_catalog_that_it_accepts() {
     assert_eq!(reply_to_string(&run(client, "FCALL one 0")), ":1");
 }
 
-/// The slow-loading library simulates one that was accepted on a faster machine.
+/// Uses a library that loads slowly, to simulate one that met the load time limit on a faster
+/// machine.
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_stored_library_has_more_time_to_load_than_a_new_one() {

@@ -27,9 +27,9 @@ pub use self::outdated::{OUTDATED, mark_files_outdated, mark_manifest, outdated_
 use self::stamp::{FileStamp, Inode};
 use crate::rdb_header::RdbOriginHeader;
 
-/// Name of a marker file next to the store, which exists while the Redis-format files contain all
-/// of the store's data. That is the case from a shutdown until the next startup or the next write
-/// by the command-line tool.
+/// Name of the marker file that exists while the RDB or append-only files contain all of the
+/// store's data. It is created at shutdown, and removed by the next startup or the next write from
+/// the command-line tool.
 pub const HANDOVER_MARKER: &str = "handed-over-to-redis";
 pub const LIST_FILE_NAME: &str = "known-files";
 const ANCHOR: &str = "known-files.anchor";
@@ -117,8 +117,8 @@ struct List {
 struct StoreLocation {
     directory: Inode,
     list: Inode,
-    /// The stamp of an empty file next to the list, needed because the list cannot contain its own
-    /// modification time.
+    /// The inode and modification time of an empty file stored next to the known-files list. A
+    /// separate file is needed because the list cannot record its own modification time.
     anchor: FileStamp,
 }
 
@@ -227,9 +227,10 @@ impl KnownFiles {
         }
     }
 
-    /// Renames a file written by the store to `target` and updates the list. This is crash-safe: if
-    /// the previous `target` was known, then whichever file has that name after a crash is known
-    /// too.
+    /// Renames a file written by the store to `target`, and updates the known-files list.
+    ///
+    /// The update is crash-safe. If the old `target` was on the list, the list recognizes whichever
+    /// of the two files has that name after a crash.
     pub fn rename(&mut self, written: &Path, target: &Path) -> io::Result<()> {
         self.add(target, written, FileRelation::Written)?;
         self.write()?;
@@ -252,9 +253,11 @@ impl KnownFiles {
         Ok(())
     }
 
-    /// Checks whether `file` is a known file that has been renamed, and if so updates its entry and
-    /// returns `true`. A backup may have identical content, so neither a copy nor a file with an
-    /// already known name counts as renamed.
+    /// Checks whether `file` is a known file that has been renamed. If so, updates its entry and
+    /// returns `true`.
+    ///
+    /// Matching content is not enough, because a restored backup may be identical. A copy, or a
+    /// file whose name is already on the list, is therefore not treated as renamed.
     pub fn follow_rename(&mut self, file: &Path) -> bool {
         if self.has_entry_for_path(file) {
             return false;
@@ -289,9 +292,12 @@ impl KnownFiles {
         self.add_if_sent(file, is_late)
     }
 
-    /// Adds `file` to the list at startup if it came from an RDB transfer that has not expired.
-    /// Expired transfers are ignored because `mv` and `cp -p` preserve modification times, so a
-    /// restored backup would look as if the client had written it, however late it was restored.
+    /// Adds `file` to the known-files list at startup if a client recently downloaded it from this
+    /// server.
+    ///
+    /// Expired transfers are ignored. `mv` and `cp -p` preserve modification times, so a download
+    /// that is restored as a backup much later would otherwise be mistaken for the original
+    /// download.
     pub fn record_if_recently_sent(&mut self, file: &Path) -> io::Result<()> {
         self.list.transfer.take_if(|transfer| transfer.is_expired);
         self.add_if_sent(file, true)
@@ -393,8 +399,9 @@ impl KnownFiles {
     }
 }
 
-/// Creates a private file. Under root, it is given to the owner of its directory like the files of
-/// the store, because the service could otherwise not read it after an administrator's command.
+/// Creates a file that only its owner can access. When running as root, ownership is transferred to
+/// the directory's owner, so that the server can still read a file created by an administrator's
+/// command.
 fn create(path: &Path) -> io::Result<File> {
     // The file may not exist. If removal fails for another reason, creating the file reports an
     // error.
@@ -422,8 +429,8 @@ fn sync_parent(path: &Path) -> io::Result<()> {
     File::open(path.with_file_name("."))?.sync_all()
 }
 
-/// Removes the handover marker before a write to the store in `directory`. The write makes the
-/// Redis-format files stale, so a server must no longer prefer them to the store.
+/// Removes the marker which says that the RDB or append-only files in `directory` contain all data.
+/// Call this before writing to the store, because the write makes those files stale.
 pub fn remove_handover_marker(directory: &Path) -> io::Result<()> {
     let note = directory.join(HANDOVER_MARKER);
     if !note.exists() {
@@ -433,8 +440,8 @@ pub fn remove_handover_marker(directory: &Path) -> io::Result<()> {
     File::open(directory)?.sync_all()
 }
 
-/// Returns a hash of the whole content of these files. Unlike a [`fingerprint`], it is strong
-/// enough to decide that a second copy of the data may be removed.
+/// Returns a hash of the entire contents of `files`. Unlike a [`fingerprint`], it is reliable
+/// enough to justify deleting data as a duplicate.
 pub fn digest(files: &[impl AsRef<Path>]) -> io::Result<String> {
     digest_cancellable(files, || Ok(()))
 }

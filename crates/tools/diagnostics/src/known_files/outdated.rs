@@ -1,5 +1,5 @@
-//! Marks the files for a Redis as outdated, so that neither a Redis nor a backup script mistakes
-//! them for the data. An RDB file is renamed, and a manifest of append-only files gets an invalid
+//! Marks RDB and append-only files as outdated, so that neither Redis nor a backup script mistakes
+//! them for current data. An RDB file is renamed, and an append-only manifest is given an invalid
 //! first line.
 
 use std::fs::{self, File};
@@ -14,14 +14,15 @@ use super::{
 pub const OUTDATED: &str = "OUTDATED: Aryavarth has newer data in this directory. To update these files, start \
                         aryavarth-server here and stop it with SIGTERM. To lose the newer data, remove this line.\n";
 
-/// Returns the path that an RDB file has once it is outdated.
+/// Returns the path to which an RDB file is renamed when it becomes outdated.
 pub fn outdated_path_of(file: &Path) -> PathBuf {
     let mut path = file.as_os_str().to_owned();
     path.push(".outdated");
     path.into()
 }
 
-/// Makes a Redis refuse a manifest, which is created if necessary. Returns whether it was changed.
+/// Marks an append-only manifest as outdated so that Redis refuses to load it, creating the
+/// manifest if necessary. Returns whether it was changed.
 pub fn mark_manifest(manifest: &Path) -> io::Result<bool> {
     let lines = match fs::read_to_string(manifest) {
         Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
@@ -44,11 +45,12 @@ fn overwrite(path: &Path, text: &str) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Marks the files that the last server left in `directory`, before the store is written without a
-/// server. Returns the present paths of the marked files. The caller must have locked the store.
+/// Marks the RDB and append-only files that the last server left in `directory` as outdated, and
+/// returns their current paths. Call this, with the store locked, before writing to the store
+/// offline.
 ///
-/// Files that an operator has put there since are left alone, because the next start decides on
-/// them.
+/// Files that an operator has added since are left alone, because the next server startup decides
+/// whether to load them.
 pub fn mark_files_outdated(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut known = KnownFiles::read(directory)?;
     let handover = fs::read_to_string(directory.join(HANDOVER_MARKER)).unwrap_or_default();
@@ -73,7 +75,8 @@ pub fn mark_files_outdated(directory: &Path) -> io::Result<Vec<PathBuf>> {
     if !marked.is_empty() {
         known.forget_missing();
         match known.write() {
-            // Removing keys must work on a full volume. The next start recognises the renamed file.
+            // Tolerate a full volume, so that keys can still be deleted to free space. The next
+            // startup recognizes the renamed file anyway.
             Err(error)
                 if matches!(error.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded) => {}
             written => written?,
@@ -82,9 +85,11 @@ pub fn mark_files_outdated(directory: &Path) -> io::Result<Vec<PathBuf>> {
     Ok(marked)
 }
 
-/// Gives an RDB file the outdated name, from which a start learns why the file is missing, and
-/// returns that path. The next save removes it, so a file that `must_be_kept` also gets a numbered
-/// name. An earlier outdated file is moved to a numbered name.
+/// Renames an RDB file to its outdated name, and returns the new path. That name tells the next
+/// startup why the RDB file is missing.
+///
+/// The next save deletes the outdated file, so if `must_be_kept` is set, it is also preserved under
+/// a numbered name. Any earlier outdated file is moved to a numbered name.
 fn set_aside(file: &Path, must_be_kept: bool) -> io::Result<PathBuf> {
     let target = outdated_path_of(file);
     let unused_path = || {

@@ -64,8 +64,8 @@ fn last_slot(batch: &aryavarth::WriteBatch) -> Option<u16> {
 fn splits_off(batch: &aryavarth::WriteBatch) -> Option<ShardId> {
     let is_birth = |key: &&[u8]| split::shard_of(key).is_some_and(|of| *key == split::born_key(of));
     let into = keys(batch).find(is_birth).and_then(split::shard_of)?;
-    // A repair also writes the initial-members key, but in the shard's own log, so it must not
-    // count as a split.
+    // A repair also writes the key that lists a shard's initial members, but does so in that
+    // shard's own log. Only a write from another shard's log indicates a split.
     keys(batch).filter_map(split::shard_of).any(|shard| shard != into).then_some(into)
 }
 

@@ -160,7 +160,8 @@ fn a_mistyped_address_does_not_lock_the_node_out() {
     assert_eq!(places[1].boot(StartupMode::Resume).unwrap(), BootOutcome::Waits);
     places[1].peer = registered;
     assert_eq!(places[1].boot(StartupMode::Resume).unwrap(), BootOutcome::Runs);
-    // The refusal must not keep the node from starting first when the whole cluster moves later.
+    // The rejected startup must not leave its marker file behind, because the marker would keep
+    // this node from starting first if the whole cluster later moves to new addresses.
     assert_eq!(places[1].data_dir().read(UNCONFIRMED_MARK).unwrap(), None);
     assert_serving(&places);
 }
@@ -260,7 +261,8 @@ fn copies_that_found_only_each_other_cannot_reach_into_the_original_cluster() {
     // A node that joins the copies has an id that the original cluster does not know.
     let mut added = TestNode::new(&world);
     added.join(&copies[0]);
-    // The third original is alone at first, so that only the copies could lead it.
+    // Start the third original node on its own, so that the only possible leaders are the nodes
+    // running on copied directories.
     boot_all(&mut places[2..], &StartupMode::Resume);
     world.sleep(10);
     assert_eq!(places[2].running().value("old").as_deref(), Some("1"));

@@ -38,8 +38,8 @@ fn await_keys(places: &[TestNode], value: &str) {
     keys().for_each(|key| await_replicated(&all(places), &key, value));
 }
 
-/// Takes a snapshot of one running node after the other, with writes and an election in between.
-/// The keys have the value `newest` in the last snapshot only.
+/// Takes a disk snapshot of each running node in turn, with writes and an election in between. Only
+/// the last snapshot contains the final value of the keys, `newest`.
 fn staggered_snapshots<'w>(places: &mut [TestNode<'w>]) -> Vec<TestNode<'w>> {
     let mut snapshots = Vec::new();
     for index in 0..places.len() {

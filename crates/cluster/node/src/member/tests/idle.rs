@@ -149,7 +149,8 @@ fn groups_that_wake_without_a_change_cause_no_reports_assessments_or_reads_of_ma
     let before = Work::of(&places);
     for _ in 0..100 {
         for running in places.iter().map(TestNode::running) {
-            // Any input wakes a group, and this one has no other effect while there is a leader.
+            // Wake every Raft group by asking it to campaign. The request has no other effect while
+            // the group has a leader.
             running.shards.groups().for_each(|(_, group)| group.campaign().unwrap());
             assert_eq!(running.member().base.node.idle_period(), None);
         }

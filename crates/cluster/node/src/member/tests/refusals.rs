@@ -82,7 +82,8 @@ fn other_nodes_refuse_a_copied_directory() {
         let known = first.running().member().known();
         known.last_seen.heartbeats().any(|(_, heartbeat)| heartbeat.run == run).then_some(())
     });
-    // With its own address in its topology, the copy does not look for the original.
+    // Record the copy's new address in its saved topology, so that it does not try to contact the
+    // original node.
     let topology = first.running().topology();
     let mut elsewhere = topology.as_ref().clone();
     let client = twin.client.to_string();

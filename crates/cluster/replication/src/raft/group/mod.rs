@@ -131,12 +131,12 @@ impl Group {
         state.disk_space.fullness(state.raft.members().voter_sets(), own, since)
     }
 
-    /// On the leader: reserves disk space for `batch`, or returns `None` if the batch must be
-    /// refused. `fullness` is the [state of the disks](Group::fullness) under which its commands
-    /// were accepted. Keep the reservation until the proposal has an outcome.
+    /// Reserves disk space for `batch` on the leader, or returns `None` if the batch must be
+    /// rejected. `fullness` is the [state of the disks](Group::fullness) at the time when the
+    /// batch's commands were accepted. Keep the reservation until the proposal succeeds or fails.
     ///
-    /// If the batch fits on this node only after compaction, this blocks for up to two seconds, so
-    /// the caller must not hold a reader of the store.
+    /// If compaction must free space on this node first, this blocks for up to two seconds, so the
+    /// caller must not hold a store reader.
     pub fn reserve_space(
         &self,
         batch: &WriteBatch,

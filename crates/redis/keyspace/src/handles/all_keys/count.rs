@@ -24,8 +24,8 @@ pub fn reply_with_key_count(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> 
     }
     let keyspace = cx.keyspace();
     let own = scope.reserved_key_count(keyspace)?;
-    // A transaction can move to another thread only during an attempt, when it can still be
-    // restarted.
+    // Moving to another thread restarts the request. A transaction can be restarted only while it
+    // runs as a non-blocking attempt.
     let can_move = cx.mode == CommandMode::Single || cx.access.attempt.is_running();
     let needs_disk = can_move && keyspace.len_needs_disk();
     if !cx.sees_uncommitted() && !needs_disk {
@@ -108,8 +108,8 @@ pub struct KeyCounts {
 /// record that they replace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum CountAccuracy {
-    /// A fast count that misses any key whose index entry was displaced by an unverified blind
-    /// write.
+    /// A fast count that may be too low. It misses keys whose index entry was overwritten by a
+    /// colliding key, until the store has checked that write.
     #[default]
     Estimated,
     /// An exact count. It may read much of the log, so it must not run on a worker thread.

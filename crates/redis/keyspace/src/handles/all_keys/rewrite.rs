@@ -171,8 +171,9 @@ impl LedShards {
 /// Returns the maximum number of bytes to write per batch. On a nearly full disk, batches are kept
 /// small so that compaction can free space between them.
 fn max_batch_bytes(store: &KvStore) -> usize {
-    // Compaction moves the tombstones of a replicated entry as a whole. If the batches may fill the
-    // disk, each of them must therefore fit into the reserve, including the first ones.
+    // Compaction must move all tombstones of a replicated log entry together. If the removals could
+    // fill the disk, every batch must therefore fit into the reserved space, even those written
+    // while there is still room.
     let may_fill_disk = |free: u64| store.is_replicated() && free / 2 < store.stats().log_bytes;
     match store.space() {
         Ok(space) if space.fullness > DiskFullness::Ample || may_fill_disk(space.free) => {

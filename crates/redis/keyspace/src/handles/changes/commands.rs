@@ -24,8 +24,8 @@ pub(in crate::handles) struct ChangeDescription<'d> {
     charge: &'d mut dyn FnMut(usize) -> bool,
 }
 
-/// Bytes of a description that are exempt from the memory budget, so that ordinary changes can
-/// always be described.
+/// Bytes of replication commands per change that are exempt from the memory budget, so that
+/// ordinary changes can always be replicated.
 const UNCHARGED_BYTES: usize = 256 << 10;
 
 impl ChangeDescription<'_> {

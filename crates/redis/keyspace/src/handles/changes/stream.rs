@@ -21,8 +21,9 @@ use super::ChangeDescription;
 use crate::changes::records;
 use crate::handles::stream::OriginalStream;
 
-/// Maximum number of entries for which a stream is resent whole when trimming leaves gaps. A longer
-/// stream ends up with a different `max-deleted-entry-id` on the replica instead.
+/// If trimming leaves gaps in a stream with at most this many entries, the whole stream is resent
+/// to replicas. Longer streams are not resent, so their `max-deleted-entry-id` may differ on a
+/// replica.
 const MAX_RESENT: usize = 1000;
 
 impl ChangeDescription<'_> {

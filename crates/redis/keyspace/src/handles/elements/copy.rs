@@ -10,7 +10,8 @@ use crate::error::{CommandError, CommandResult};
 use crate::handles::batch_limits::WRITE_TOO_LARGE;
 
 impl Elements<'_, '_, '_> {
-    /// Iterates over the elements of all parts, skipping the owner record.
+    /// Iterates over all of the collection's element records, skipping the record that names its
+    /// owning key.
     fn walk_parts(&mut self) -> Result<ElementCursor, CommandError> {
         let keys = self.id.part_end_key(CollectionPart::Owner)..self.id.collection_end_key();
         let length = self.count((&keys.start, &keys.end))?;

@@ -67,8 +67,8 @@ pub(super) fn pop(
         FoundCollection::Large(root) => {
             let items = LargeList::open(cx, root).peek_end(end, count)?;
             if items.is_empty() {
-                // A list with a root record normally has items, but they may be missing while a
-                // backup is being restored.
+                // A large list is normally never empty, but its items may be missing while a backup
+                // is being restored.
                 return Err(MALFORMED);
             }
             if cx.limits().has_room_for_elements(items.len() + 2, key.len())?
@@ -102,8 +102,8 @@ pub(super) fn peek_items(
     })
 }
 
-/// Returns whether disk space is low and rewriting the rest of a large list takes less of it than
-/// removing `items`.
+/// Returns whether to rewrite the remaining items of a large list instead of writing tombstones for
+/// `items`. This is done if disk space is low and the rewrite is smaller.
 pub(super) fn should_rewrite_remainder(
     cx: &mut Context<'_, '_>,
     root: CollectionRoot,

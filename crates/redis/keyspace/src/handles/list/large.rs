@@ -40,8 +40,8 @@ impl<'e, 'c, 's> LargeList<'e, 'c, 's> {
         Ok(self.elements.main_part_len()? as usize)
     }
 
-    /// Returns inclusive lower and upper bounds on the positions of all items. After a pop, a bound
-    /// is adjacent to the popped item rather than exact.
+    /// Returns inclusive lower and upper bounds on the positions of all items. The bounds may be
+    /// loose, because a pop only moves a bound just past the popped item.
     fn ends(&mut self) -> Result<(u64, u64), CommandError> {
         if let Some(ends) = self.elements.end_positions()? {
             return Ok(ends);

@@ -29,8 +29,8 @@ use crate::handles::write::Event;
 /// The elements loaded by [`select_named`](Selections::select_named). Methods must be called only
 /// with names that were selected.
 pub enum NamedElements<C: NamedCollection> {
-    /// The fast path for a single element of a large collection that had no deadline before the
-    /// command.
+    /// The fast path for a single element of a large collection. It is used only if the element had
+    /// no expiration time before the command.
     One(OneElement<C::Content>),
     /// The general case, in which the elements are loaded into an in-memory collection.
     Selected(Selection<C>),

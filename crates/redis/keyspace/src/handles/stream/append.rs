@@ -1,8 +1,9 @@
 //! The fast path for appending an entry to a large stream.
 //!
-//! Most `XADD` calls change only the stream's metadata and its last piece, whose key is cached in
-//! the write queue. Writing these two directly takes less time than an `OpenStream` needs just to
-//! work out what changed.
+//! A large stream stores its entries in small records called pieces. Most `XADD` calls change only
+//! the stream's metadata and its last piece, whose key is cached in the write queue. Writing these
+//! two records directly is faster than using `OpenStream`, which first has to work out what
+//! changed.
 
 use aryavarth_settings::KeyEvents;
 use aryavarth_types::elements::{CollectionId, CollectionPart, suffix};
@@ -45,8 +46,9 @@ pub fn block_size(cx: &Context<'_, '_>) -> BlockSize {
     BlockSize { entries: hot.stream_node_max_entries(), bytes: hot.stream_node_max_bytes() }
 }
 
-/// Returns the last piece of a stream of `count` entries, if its key is cached and adding `entry`
-/// cannot trigger trimming.
+/// Returns the stream's last piece (its newest record of entries) if the fast append path applies.
+/// That requires the piece's key to be cached, and adding `entry` to the `count` existing entries
+/// must not trigger trimming.
 pub(super) fn last_piece(
     cx: &mut Context<'_, '_>,
     collection: CollectionId,
@@ -85,7 +87,7 @@ pub(super) fn append(
     let value = piece.into_element();
     let piece_key = ElementKey::Block(first_id).key_in(collection);
     DescribedChange::partial_update(cx, key, |it| it.add_entry(id, entry.fields)).write(cx, |cx| {
-        // Allow for the root and the owner record, which contains the key.
+        // Include the key's length to allow for the stream's metadata records.
         let bytes = 2 * piece_key.len() + state.len() + value.len() + key.len();
         cx.limits().check_elements(4, bytes)?;
         let mut elements = Elements::open_stream(cx, collection);

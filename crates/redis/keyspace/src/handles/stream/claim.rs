@@ -119,7 +119,8 @@ enum ClaimOutcome {
     Unchanged,
 }
 
-/// A consumer that claims entries. `group` is taken out of `others` until it is saved.
+/// The state of a consumer that is claiming pending entries. Its group is held separately from the
+/// stream's other groups until it is saved.
 struct Claimant {
     found: OpenStream,
     others: Groups,

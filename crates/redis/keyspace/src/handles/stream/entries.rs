@@ -12,8 +12,8 @@ use crate::Context;
 use crate::error::{CommandError, CommandResult};
 use crate::handles::elements::Elements;
 
-/// Typical number of entries in a stored piece. `MOST_EXPECTED` limits how many pieces the first
-/// read of a range fetches.
+/// Typical number of stream entries per stored record. `MOST_EXPECTED` limits how many records the
+/// first read of a range fetches.
 const ENTRIES_OF_PIECE: usize = 3;
 const MOST_EXPECTED: usize = 64;
 

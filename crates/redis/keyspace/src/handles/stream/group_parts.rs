@@ -120,8 +120,8 @@ impl OpenStream {
         })
     }
 
-    /// Loads a group with all its consumers and the first `count` pending entries of each, which
-    /// include the first `count` of the whole group.
+    /// Loads a group, all of its consumers, and each consumer's first `count` pending entries. This
+    /// necessarily includes the first `count` pending entries of the group as a whole.
     pub(super) fn load_first_pending(
         &mut self,
         cx: &mut Context<'_, '_>,
@@ -364,8 +364,9 @@ impl OpenStream {
         Ok(elements.count_between(CollectionPart::Stream, &from, Some(&to))? as usize)
     }
 
-    /// Loads the pending entries of a consumer that is about to be removed. If the rest of the
-    /// group is much smaller, loads that instead and moves it to a new pending list.
+    /// Loads the pending entries of a consumer that is about to be removed. If the other consumers
+    /// have far fewer pending entries, it is cheaper to load theirs and move them to a new pending
+    /// list.
     fn load_for_removal(
         &mut self,
         cx: &mut Context<'_, '_>,

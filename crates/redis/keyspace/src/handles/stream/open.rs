@@ -32,8 +32,8 @@ pub(super) struct OpenStream {
     pub(super) large: Option<LargeStreamElements>,
     /// Whether the stream existed before this command.
     exists: bool,
-    /// An unmodified copy from which the change is described to replicas. `None` if the stream is
-    /// new or no description is needed.
+    /// A copy of the stream before the command, which is compared with the result to generate
+    /// replication commands. `None` if the stream is new or no such commands are needed.
     pub(super) unchanged: Option<Box<OriginalStream>>,
 }
 
@@ -74,8 +74,8 @@ impl LargeStreamElements {
         ElementDiff::between(old, new)
     }
 
-    /// Returns whether disk space is low and rewriting the rest of the stream takes less of it than
-    /// `removals` tombstones.
+    /// Returns whether to rewrite the rest of the stream instead of writing `removals` tombstones.
+    /// This is done if disk space is low and the rewrite is smaller.
     fn should_rewrite_remainder(
         &self,
         cx: &mut Context<'_, '_>,
@@ -290,8 +290,8 @@ impl OpenStream {
         cx.collections().store_allowing_empty(key, &self.value, self.expires_at, event.as_slice())
     }
 
-    /// Returns the length of a single value that would take as much room in a batch as
-    /// [`save`](OpenStream::save) does.
+    /// Returns the batch space that [`save`](OpenStream::save) will need, expressed as the length
+    /// of an equivalent single value.
     pub fn written_length(&self) -> usize {
         match &self.large {
             Some(large) => {

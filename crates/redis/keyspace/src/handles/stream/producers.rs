@@ -17,8 +17,8 @@ use crate::error::{CommandError, CommandResult};
 use crate::handles::collections::MALFORMED;
 use crate::handles::elements::Elements;
 
-/// Maximum number of expired messages, and of messages over the size limit, that each new message
-/// removes.
+/// Each new message cleans up at most this many expired deduplication records, and at most this
+/// many records over the size limit.
 const REMOVED_AT_ONCE: usize = 4;
 
 const NO_ENTRY: CommandError = CommandError::text("ERR No such message in stream");
@@ -34,8 +34,9 @@ impl StreamHandle<'_, '_, '_> {
         message: &IdempotentMessage,
     ) -> Result<Option<StreamId>, CommandError> {
         check_message(self.cx, message)?;
-        // A Redis primary replicates a new entry with its ID and a duplicate with `*`. Follow its
-        // decision, because the message may have expired here since then.
+        // A Redis primary replicates a new entry with an explicit ID, and a duplicate with `*`.
+        // Trust that instead of checking locally, because our deduplication record may have expired
+        // in the meantime.
         let is_automatic = entry.id == RequestedId::Automatic;
         let is_repetition = is_automatic && self.cx.caller.sender.is_trusted();
         let mut found = match self.open()? {
@@ -201,8 +202,8 @@ fn load_sent(
     Ok(())
 }
 
-/// Marks all elements of a message as loaded. They can be derived from any one of them, so the
-/// others need not be read.
+/// Marks all records that track an idempotent message as loaded. Their contents can be derived from
+/// any one of them, so the rest need not be read.
 fn insert_sent(stream: &mut OpenStream, sent: SentMessage<'_>) -> CommandResult {
     MessageIndex::ALL
         .into_iter()

@@ -1,4 +1,5 @@
-//! Reads the pieces in which a large stream's blocks of entries are stored.
+//! Reads the entries of a large stream. Entries are grouped into blocks, and each block is stored
+//! as several records called pieces.
 
 use aryavarth_types::elements::CollectionPart;
 use aryavarth_types::list::ListEnd;

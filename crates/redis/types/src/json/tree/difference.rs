@@ -23,8 +23,8 @@ const ITEMS_OF_COMMAND: usize = 1024;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LoadedPortion {
     Whole,
-    /// Selected object members, consecutive array items starting at this index, or the end of a
-    /// string. Each included child is complete.
+    /// Only part of the container was loaded: selected members of an object, consecutive array
+    /// items starting at this index, or the end of a string. Each loaded child is complete.
     Children(u64),
     /// Selected members of an object, where nested objects may also be loaded only partially.
     Sparse,

@@ -29,8 +29,8 @@ impl DocumentAssembler {
         }
     }
 
-    /// Returns the bytes that [`new`](DocumentAssembler::new) allocates, which are enough even for
-    /// an array of single digits.
+    /// Returns the number of bytes that [`new`](DocumentAssembler::new) allocates. This is enough
+    /// for the worst case, an array of single digits.
     pub fn required_memory(totals: DocumentTotals) -> usize {
         totals.length + totals.length * 5 / 8
     }

@@ -83,8 +83,8 @@ pub struct Tree<N> {
     pub totals: DocumentTotals,
 }
 
-/// The document-wide counters stored in the root record. The text length is recorded as the body
-/// length of the root's [`ModuleValueHeader`].
+/// Counters for a whole JSON document, stored in its key's record. The text length is saved as the
+/// body length in the [`ModuleValueHeader`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DocumentTotals {
     /// The length of the document's text, in bytes.

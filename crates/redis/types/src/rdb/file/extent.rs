@@ -42,7 +42,8 @@ const ACTIVE_CONSUMERS: LayoutPart = Each(&[Text, TIMESTAMP, TIMESTAMP, Each(&[R
 const GROUPS_1: LayoutPart = Each(&[Text, N, N, PENDING, CONSUMERS]);
 const GROUPS_2: LayoutPart = Each(&[Text, N, N, N, PENDING, CONSUMERS]);
 const GROUPS_3: LayoutPart = Each(&[Text, N, N, N, PENDING, ACTIVE_CONSUMERS]);
-/// The layout of consumer groups that also list the pending entries released by consumers.
+/// The layout of a stream's consumer groups in the RDB versions that also store the entries
+/// released by `XNACK`.
 const GROUPS_4: LayoutPart = Each(&[Text, N, N, N, PENDING, ACTIVE_CONSUMERS, Each(&[RAW_ID])]);
 const PRODUCERS: LayoutPart = Each(&[Text, Each(&[Text, N, N])]);
 

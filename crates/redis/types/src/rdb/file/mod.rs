@@ -105,8 +105,8 @@ pub enum RdbItem {
     Database(u64),
     /// The source code of a function library.
     Library(Vec<u8>),
-    /// An index defined by Redis's search module. It is returned after the libraries, which may
-    /// contain an older definition of it.
+    /// An index defined by Redis's search module. Indexes are returned after all function
+    /// libraries, because a library may encode an older definition of the same index.
     Index(IndexEntry),
     Entry(Box<RdbEntry>),
     /// A continuation of the previous entry, when reading
@@ -132,7 +132,7 @@ pub enum RdbValue {
         offset: u64,
         bytes: Vec<u8>,
     },
-    /// A piece of a large value of a module type, as the commands that store it.
+    /// Part of a large module value, expressed as the commands that recreate that part.
     Commands(Vec<Command>),
     /// A value whose type is not supported here. Holds the type name, such as `array` or
     /// `TSDB-TYPE`.
@@ -145,8 +145,9 @@ pub enum RdbValue {
 }
 
 impl RdbValue {
-    /// Describes a value with intact fields that the module type `id` does not accept. Another
-    /// release of the module has probably written it.
+    /// Returns the result for a module value that is well-formed RDB, but that our implementation
+    /// of module type `id` cannot decode. It was probably written by a different release of the
+    /// module.
     fn in_other_encoding(id: u64) -> RdbValue {
         RdbValue::Unsupported(format!(
             "{} in another encoding",
@@ -284,9 +285,11 @@ impl<R: BufRead> RdbReader<R> {
         self.input.into_inner()
     }
 
-    /// Returns the database selected for the replication stream that follows the file. A replica
-    /// forwards its primary's stream unchanged, so it cannot insert an initial `SELECT`. The value
-    /// is available once the first item has been read.
+    /// Returns the database that is initially selected in the replication stream following this
+    /// file. It is available once the first item has been read.
+    ///
+    /// The file has to record this because a chained replica forwards its primary's stream
+    /// unchanged, and cannot insert a `SELECT`.
     pub fn replication_stream_database(&self) -> u64 {
         self.stream_database
     }

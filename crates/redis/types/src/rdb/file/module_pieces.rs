@@ -24,7 +24,7 @@ use crate::rdb::string::{Reader, write_length};
 use crate::rdb::{ModuleField, Object};
 use crate::types::ModuleType;
 
-/// The part of a body that has not been returned yet.
+/// The part of a large module value that has not yet been returned to the caller.
 pub(super) struct RestOfBody {
     key: Vec<u8>,
     expires_at: Option<u64>,
@@ -37,7 +37,8 @@ pub(super) struct RestOfBody {
 /// The fields of a value that have been read from the file.
 #[derive(Default)]
 struct Fields {
-    /// The fields in the RDB encoding, with [`SPOOLED`] for each string in the spool.
+    /// The RDB-encoded fields. Each string that was moved to the temporary file is replaced with a
+    /// [`SPOOLED`] placeholder.
     encoded: Vec<u8>,
     spool: Option<Box<dyn SpoolFile>>,
     /// The total length of all strings, in bytes.
@@ -45,7 +46,8 @@ struct Fields {
 }
 
 impl Fields {
-    /// Appends bytes to the current string. Zeros become holes in the spool, which take no space.
+    /// Appends bytes to the current string. Runs of zeros are left as holes in the temporary file,
+    /// so they take no disk space.
     fn append(&mut self, bytes: &[u8]) -> io::Result<()> {
         match &mut self.spool {
             None => self.encoded.write_all(bytes),
@@ -60,7 +62,8 @@ fn are_zeros(bytes: &[u8]) -> bool {
 }
 
 impl<R: BufRead> RdbReader<R> {
-    /// Reads what follows the `id` of a type. Returns a short value whole, or else its first piece.
+    /// Reads the module value that follows the type ID `id`. Returns the whole value if it is
+    /// short, and otherwise its first piece.
     pub(super) fn first_module_piece(
         &mut self,
         (key, expires_at): (Vec<u8>, Option<u64>),
@@ -83,7 +86,8 @@ impl<R: BufRead> RdbReader<R> {
         let Some((state, start, body_length)) = module::read_spooled(id, &mut reader) else {
             return Ok(RdbEntry { key, value: RdbValue::in_other_encoding(id), expires_at });
         };
-        // A hole at the end becomes part of the file only if a byte follows it.
+        // Seeking past the end does not extend a file, so write one more byte in case the data ends
+        // in a hole.
         spool.write_all(&[0])?;
         spool.rewind()?;
         let fields = module::fields(ModuleValueHeader { module_type, body_length, state: &state });
@@ -151,7 +155,8 @@ impl<R: BufRead> RdbReader<R> {
     fn read_string_field(&mut self, fields: &mut Fields) -> Result<Result<(), Unparsed>, RdbError> {
         self.input.start_capture(self.longest);
         let limits = (self.longest, self.memory);
-        // Only Redis compresses strings, and such a string has to fit into the memory.
+        // A compressed string is decompressed as a whole, so it must fit in memory. Only files
+        // written by Redis contain such strings.
         let (decompressed, mut unread) = match self.input.begin_string()? {
             Some(length) => (Vec::new(), length),
             None => {

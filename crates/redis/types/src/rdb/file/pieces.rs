@@ -23,8 +23,8 @@ const PART_OF_LONGEST: u64 = 2;
 const PART_OF_MEMORY: u64 = 8;
 /// Upper bound on the memory overhead of a decoded element, in bytes.
 const ELEMENT_MEMORY: u64 = 256;
-/// The size limit for pieces after the first. Each becomes an ordinary write, which must fit in one
-/// batch.
+/// The size limit for each piece of a collection after the first. Each such piece is applied as an
+/// ordinary write, so it must fit in one batch.
 const LATER: PieceLimits = PieceLimits { bytes: 1 << 20, elements: 1000 };
 
 /// The byte and element limits of a piece, which ends with the first element that reaches either
@@ -119,8 +119,8 @@ impl<R: BufRead> RdbReader<R> {
             self.rest = Some(rest);
             return Ok(entry);
         }
-        // Callers silently skip empty collections, so report an empty piece as malformed if more
-        // elements follow.
+        // If the first piece is empty but more elements follow, report the value as malformed.
+        // Callers silently skip values that are reported as empty.
         let is_empty_start = rest.count > 0 && value == RdbValue::Invalid(ValueDefect::Empty);
         let value = if is_empty_start { RdbValue::Malformed } else { value };
         // After an invalid piece, skip the rest of the value.

@@ -26,8 +26,10 @@ use super::{Block, StreamId};
 use crate::listpack::{self, Item, Items};
 use crate::packing::{read_varint, write_varint};
 
-/// Target size in bytes of the entries in one piece. `XADD` with exact trimming writes a full
-/// piece, half a piece and the stream state, and this size keeps their total below 1 KiB.
+/// Target size in bytes of the entries in each stored piece of a stream block.
+///
+/// An `XADD` with exact trimming writes about one and a half pieces plus the stream's metadata.
+/// This size keeps the total below 1 KiB.
 const PIECE: usize = 384;
 /// Typical encoding overhead of one listpack item, in bytes.
 const ITEM_OVERHEAD: usize = 2;
@@ -179,8 +181,8 @@ impl<'a> Block<'a> {
         if !is_long || self.validate().is_none_or(|ids| ids.are_reused) {
             return put(self.with_items(Cow::Borrowed(&self.items)));
         }
-        // Do not start a piece after the last live entry, because `XSETID` allows later IDs to be
-        // reused, so they must not become keys.
+        // A piece is keyed by its first ID, so never start one after the last live entry. `XSETID`
+        // allows those later IDs to be reused, which could produce a duplicate key.
         let last_live = self.live_entries().last().map(|entry| entry.id);
         let mut piece = self.empty_piece(self.first_id, self.origin);
         let mut entries = self.entries();

@@ -123,9 +123,11 @@ pub fn check_logins_allowed(config: &LiveConfig) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Checks that `login` may be used from this browser. A passwordless user is protected only by who
-/// can reach the client port. The admin endpoint may be more widely reachable, so such a user is
-/// admitted only from a browser that could also use that port.
+/// Checks that `login` may be used from this browser.
+///
+/// A user without a password is protected only by restricting access to the client port. The admin
+/// endpoint may be reachable from more hosts, so such a user is only accepted from a browser that
+/// could also reach the client port.
 pub fn authorize_login(
     config: &LiveConfig,
     browser: &Browser,
@@ -141,7 +143,8 @@ pub fn authorize_login(
         ));
     }
     let config = config.snapshot();
-    // An entry in `admin-hosts` implies a proxy, whose remote clients could claim to be local.
+    // If `admin-hosts` is set, the console is assumed to be behind a proxy, through which remote
+    // browsers could appear to be local.
     let reaches_port = browser.is_local && config.port != 0 && config.admin_hosts.is_empty();
     if !reaches_port {
         return Err(ApiError::forbidden(

@@ -83,8 +83,8 @@ fn deletes_page<W: AsRef<[u8]>>(words: &[W]) -> bool {
     matches!(words, [name, keys @ ..] if name.as_ref() == b"DEL" && keys.len() <= MAX_COUNT as usize)
 }
 
-/// Returns whether the command is one that the type table lists for getting a value's length or
-/// summary.
+/// Returns whether `words` is a command that some data type has registered for reading a value's
+/// length or summary.
 fn is_in_table_of_types<W: AsRef<[u8]>>(words: &[W]) -> bool {
     let types = ValueType::all().map(ValueType::info);
     let mut names =

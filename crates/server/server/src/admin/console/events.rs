@@ -140,7 +140,8 @@ impl Watch {
     }
 
     fn record_view_changes(&mut self, new: Arc<ClusterView>, found: &mut DetectedEvents) {
-        // Skip views without a summary, which only reflect what the node saved before it restarted.
+        // Skip a cluster view that has no health summary yet. Such a view only reflects the state
+        // that the node saved before it restarted.
         if new.summary == HealthSummary::default() {
             return;
         }

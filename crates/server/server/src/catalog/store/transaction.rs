@@ -17,8 +17,8 @@ use crate::topology_settings;
 pub(crate) struct CatalogLock<'s> {
     store: &'s CatalogStore,
     catalog: Arc<Catalog>,
-    /// In a cluster, the catalog's topology setting, read before `catalog` so that it is never
-    /// newer.
+    /// In a cluster, the topology setting that stores the catalog. It is read before the `catalog`
+    /// field is loaded, so it is never the newer of the two.
     setting: Option<String>,
     _changing: MutexGuard<'s, ()>,
 }

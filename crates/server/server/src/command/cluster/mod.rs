@@ -433,8 +433,9 @@ fn info_text(view: &ClusterView) -> String {
     view.redis_view().map_or_else(replies::info_without_cluster, |view| view.info_text())
 }
 
-/// `CLUSTER MYID` and `CLUSTER MYSHARDID`. In Redis, a master shares its shard ID with its
-/// replicas. Here both return the node's name, because no node follows another for all its shards.
+/// `CLUSTER MYID` and `CLUSTER MYSHARDID`, which both reply with the node's name. In Redis, a
+/// master and its replicas share a shard ID. That has no equivalent here, because leaders are
+/// chosen per shard rather than per node.
 fn my_id(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     answer(cx, |view| {
         reply.bulk(NodeName::from_ids(view.topology.cluster(), view.myself).to_string().as_bytes());

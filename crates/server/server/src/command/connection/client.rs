@@ -462,8 +462,8 @@ fn pause(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
         return Ok(());
     }
     let written = cx.data_context().propose_open_batches();
-    // Collect the writing jobs only after every queue has been locked once, because a command that
-    // holds a queue may be about to start a job.
+    // A command that holds a write queue's lock may be about to start a background job. To avoid
+    // missing that job, list the jobs only after every queue has been locked once.
     let writers = cx.server().jobs.writing_jobs();
     if written.is_empty() && writers.all_finished() {
         reply.ok();

@@ -52,8 +52,8 @@ pub(crate) const COMMANDS: &[Command] = &[
     reading("ft.mget", get, -3)
         .docs("Returns the fields of indexed keys", "8.0.0", "O(N) for N keys")
         .deprecated("8.0.0", "`HGETALL`"),
-    // `FT._PART` omits the `search` category so that it does not compete for a thread with the
-    // search that is waiting for it.
+    // `FT._PART` runs one node's share of a distributed search. It is not in the `search` category,
+    // so that it never competes for a thread with the search that is waiting for its result.
     Command::new("ft._part", part)
         .property(Properties::SENT_BY_NODES)
         .arity(-5)

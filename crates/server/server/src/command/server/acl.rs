@@ -362,8 +362,8 @@ fn save(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> C
     let author = ChangeAuthor::new(cx.session, cx.spec);
     cx.offload_ok(reply, move |server| {
         if server.replicated.is_some() {
-            // Nodes only log a failed save. This node saves again to return any error to the
-            // client.
+            // The cluster-wide save only logs failures, so this node also saves its file directly
+            // in order to report any error to the client.
             shared_users::save(server, &author)?;
         }
         server.acl.save(&path, server.saved_users()).map_err(|error| {

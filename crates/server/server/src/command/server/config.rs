@@ -174,9 +174,9 @@ fn set_persistence(
     })
 }
 
-/// Starts an append-only file rewrite if a Redis operator would now expect those files to be
-/// complete. That is the case after enabling `appendonly`, or after setting
-/// `auto-aof-rewrite-percentage` to 0, which is the first step in backing them up.
+/// Starts an append-only file rewrite after a configuration change that, in Redis, implies complete
+/// files. The two such changes are enabling `appendonly`, and setting `auto-aof-rewrite-percentage`
+/// to 0, which operators do before backing up the files.
 fn rewrite_if_expected(server: &Arc<Server>, before: &Config, pairs: &[(&[u8], &[u8])]) {
     let is_on = |config: &Config| config.explicit_appendonly() == Some(Switch::Yes);
     let begins_backup = |(name, value): &(&[u8], &[u8])| {

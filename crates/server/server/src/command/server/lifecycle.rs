@@ -245,8 +245,8 @@ fn shutdown(
     };
     let flags = args.iter().skip(1).map(flag).collect::<Option<Vec<_>>>();
     let flags = flags.and_then(ShutdownFlags::new).ok_or(CommandError::Syntax)?;
-    // Keep the connection open until shutdown completes, except on a cluster node that saves no
-    // file, where other nodes can already serve the client.
+    // Keep the connection open until the shutdown completes. The exception is a cluster node that
+    // has no file to save, because other nodes can already serve the client.
     let server = cx.server();
     let has_save_points = !server.config.snapshot().save.is_empty();
     if server.cluster.is_none() || has_save_points || flags.has(ShutdownFlag::Save) {

@@ -69,7 +69,8 @@ fn page(reply: &[u8]) -> Option<(u64, &[u8])> {
     Some((parse(rest.split(|byte| *byte == b'\r').next()?)?, after_line(rest)?))
 }
 
-/// The range of cursor marks that is valid for the current assignment of shards to leaders.
+/// The range of tags that a cluster-wide `SCAN` cursor can carry under the current assignment of
+/// shards to leaders. A tag encodes how many leaders have been scanned.
 struct Marks {
     first: u16,
     leaders: u16,

@@ -49,9 +49,10 @@ impl ShardWithSlots {
     }
 }
 
-/// Returns the key scope of these shards and the terms in which this node leads them, or `None`
-/// unless it leads all of them with exactly these slot ranges. If two calls return equal terms, no
-/// other node has led in between.
+/// Checks that this node leads all the given shards, with exactly the given slot ranges. Returns
+/// the keys that they cover and their leadership terms, or `None` if the check fails.
+///
+/// If two calls return the same terms, no other node has led these shards in between.
 pub(crate) fn verify_leadership(
     cluster: &ClusterHandle,
     shards: &[ShardWithSlots],

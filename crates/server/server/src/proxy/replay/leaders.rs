@@ -135,8 +135,9 @@ impl<'s> ShardLeaders<'s> {
             let next = async { tokio::time::timeout(RETRY_DELAY, tasks.join_next()).await };
             if let Ok(Some(joined)) = self.cluster.runtime.block_on(next) {
                 let (number, bytes) = joined.map_err(io::Error::other)?;
-                // Another thread allocated this buffer. Charge it to this thread, so that freeing
-                // it does not cancel out the memory of the decoded copy.
+                // This buffer was allocated by another thread but will be freed by this one. Charge
+                // it to this thread first, so that freeing it does not make the thread's memory
+                // usage look too low.
                 aryavarth_base::heap::charge_to_current_thread(bytes.capacity());
                 replies[number] = ReplyDecoder::default().read(&mut &bytes[..])?;
             } else if self.duty.has_ended()

@@ -28,7 +28,7 @@ use super::client::{ANSWER_TIMEOUT, forward};
 use super::requests::{CallPrecondition, ForwardedRequests, RetryRisk, encode};
 use crate::server::Server;
 
-/// The reply to a forwarded call whose watch ticket is unknown.
+/// The reply to a forwarded call that refers to `WATCH` state which this node does not have.
 pub(crate) const LOST: &[u8] = b"-WATCHLOST\r\n";
 pub(super) const OK: &[u8] = b"+OK\r\n";
 
@@ -40,7 +40,7 @@ pub(crate) enum EarlierWatch {
     Lost,
 }
 
-/// Forwards `WATCH`, and stores the new ticket in `remote`.
+/// Forwards `WATCH` to the leader, and stores the ID of the resulting watch in `remote`.
 pub(crate) async fn forward_watch(
     server: Arc<Server>,
     shard: ShardId,
@@ -82,7 +82,8 @@ pub(crate) async fn forward_watched_transaction(
     if reply == LOST { discarded } else { reply }
 }
 
-/// Releases a parked watch by sending its node a call that contains no requests.
+/// Tells another node to discard the `WATCH` state identified by `ticket`, by sending it a call
+/// without requests.
 pub(crate) fn release(server: &Server, ticket: WatchTicket) {
     let Some(cluster) = server.cluster.as_deref() else { return };
     let Some(member) = cluster.member().cloned() else { return };
@@ -97,7 +98,8 @@ pub(crate) fn release(server: &Server, ticket: WatchTicket) {
     });
 }
 
-/// Encodes the reply to a successful forwarded `WATCH`, which carries the ticket.
+/// Encodes the reply to a successful forwarded `WATCH`. It contains `ticket`, with which the
+/// forwarding node can later refer to the watch.
 pub(super) fn ticket_reply(ticket: WatchTicket) -> Vec<u8> {
     format!("+{} {}\r\n", ticket.node.0, ticket.number).into_bytes()
 }

@@ -14,7 +14,8 @@ use parking_lot::Mutex;
 
 use crate::server::Server;
 
-/// Time after which a parked watch is dropped, in case its client's node has failed.
+/// How long `WATCH` state is kept for a client of another node. The limit frees the state if that
+/// node fails.
 const LIFETIME: Duration = Duration::from_secs(600);
 /// Maximum number of watches that expire in one step.
 const EXPIRED_AT_ONCE: usize = 256;
@@ -22,7 +23,8 @@ const EXPIRED_AT_ONCE: usize = 256;
 #[derive(Default)]
 pub(crate) struct ParkedWatches {
     last_number: Mutex<Option<u64>>,
-    /// The parked watches by ticket number, which orders them from oldest to newest.
+    /// The watches kept for clients of other nodes, keyed by ID. IDs increase, so the oldest watch
+    /// comes first.
     watches: Mutex<BTreeMap<u64, ParkedWatch>>,
 }
 
@@ -35,8 +37,8 @@ pub(crate) struct ParkedWatch {
 }
 
 impl ParkedWatches {
-    /// Returns a new ticket number. The sequence starts at a random value so that tickets from
-    /// other processes do not match.
+    /// Allocates an ID for a new watch. The sequence starts at a random value, so that IDs issued
+    /// by other processes do not match.
     pub fn issue_ticket_number(&self) -> u64 {
         let mut last = self.last_number.lock();
         let number = last.unwrap_or_else(|| random() >> 1) + 1;

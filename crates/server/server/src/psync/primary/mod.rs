@@ -70,8 +70,8 @@ pub(crate) fn serve(
     upkeep::start(server)?;
     let mut progress = ReplicaProgress::new(Arc::clone(client), announced.port, announced.format);
     progress.host = host;
-    // A snapshot with an EOF marker waits for `REPLCONF ACK`, so it cannot be used after `SYNC`,
-    // where Redis sends no acknowledgements.
+    // Only replicas that use `PSYNC` send acknowledgements. A `SYNC` replica therefore cannot be
+    // sent a snapshot with an EOF marker, after which the server waits for `REPLCONF ACK`.
     progress.acknowledges = matches!(request, ReplicaSyncRequest::After { .. });
     announced.finds_end &= progress.acknowledges;
     if !server.primary.feed.admit(progress) {

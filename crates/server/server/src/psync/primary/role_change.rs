@@ -60,8 +60,8 @@ pub(crate) fn resume_stored_history(server: &Server) -> Option<PendingPromotion>
     inheritance
 }
 
-/// Takes over the source's replication history on promotion. The expiry clock must still be held
-/// back for that source.
+/// Takes over the source's replication history when this replica is promoted. Must be called before
+/// key expiry is resumed.
 pub(crate) fn continue_source_history(
     server: &Server,
     position: &ReplicationPosition,
@@ -84,7 +84,8 @@ fn inherit_by(
     PendingPromotion { keys }
 }
 
-/// Continues the source's offsets but not its history, so its other replicas will need a snapshot.
+/// Starts a new replication history on promotion, continuing from the source's offset. The source's
+/// other replicas will need a full snapshot to follow this server.
 pub(crate) fn abandon_source_history(
     server: &Server,
     position: &ReplicationPosition,

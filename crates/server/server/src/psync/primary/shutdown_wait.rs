@@ -74,8 +74,8 @@ pub(crate) fn wait(server: &Server) -> Result<PausedForShutdown, CommandError> {
     server.clients.pause().begin_for_shutdown();
     drop(progress);
     tracing::info!(seconds = timeout.as_secs(), "stopping: writes paused, waiting for replicas");
-    // Wait for commits before listing the writing jobs, because a command that holds the queue may
-    // be about to start one.
+    // Wait for pending commits before listing the jobs that write, because a command that holds the
+    // write queue's lock may be about to start such a job.
     paused.await_commits(server)?;
     let writers = server.jobs.writing_jobs();
     paused.until(server, || writers.all_finished())?;

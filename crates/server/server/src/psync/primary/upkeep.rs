@@ -55,8 +55,8 @@ fn run(server: &Server) {
     answer_waits(server, &mut waits);
 }
 
-/// Commits the queued messages of a stored feed. Messages that arrive during the commit go into the
-/// next batch.
+/// Commits queued non-writing commands, such as `PING` and `PUBLISH`, to the change stream.
+/// Commands that arrive during the commit go into the next batch.
 fn store_messages(data: &Data, feed: &ReplicationFeed) {
     if feed.has_messages()
         && let Some(mut state) = feed.lock_queue(data)

@@ -19,10 +19,11 @@ use aryavarth_keyspace::Data;
 
 use super::{Master, SourceState};
 
-/// Milliseconds without a backlog after which the expiry clock may advance.
+/// How long a replica must have had no unread commands before it counts as caught up and lets keys
+/// expire, in milliseconds.
 const CAUGHT_UP_AFTER: u64 = 1_000;
-/// Milliseconds by which a replica's expiry clock lags real time. The clock cannot simply stay
-/// frozen, because it also expires old change stream entries.
+/// How far the clock that a replica uses for key expiry lags real time, in milliseconds. That clock
+/// cannot simply be stopped, because it also expires old change stream entries.
 const MARGIN: u64 = 3_600_000;
 /// The expiry clock is considered stopped after this many milliseconds without progress.
 const STOPPED_AT: u64 = 10_000;
@@ -42,8 +43,8 @@ pub(super) fn freeze_clock(data: &Data) {
     data.expiry_clock().set_hold(Some(data.now()));
 }
 
-/// Waits while the expiry clock is ahead of real time, which it can be for two seconds after a
-/// crash. Otherwise a key could expire here before the source extends its TTL.
+/// Waits until real time has caught up with the clock used for key expiry, which can be two seconds
+/// ahead after a crash. Otherwise, a key could expire here before the source extends its TTL.
 pub(super) fn wait_while_clock_is_ahead(data: &Data, following: &SourceState) {
     let ahead = data.now().0.saturating_sub(data.expiry_clock().free_running_time().0);
     following.end.wait_timeout(Duration::from_millis(ahead).min(LONGEST_LEAD));

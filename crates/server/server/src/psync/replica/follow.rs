@@ -198,7 +198,8 @@ impl<'r> MasterFollower<'r> {
             }
             match outcome {
                 _ if self.master.end.is_raised() => return Ok(()),
-                // A failure during loading ends the whole round, which discards the staged data.
+                // A failure while loading a snapshot aborts this replication attempt for all
+                // masters, and discards the staged data.
                 Err(error) if self.round.is_loading() => return Err(error),
                 Err(ReplicationFailure::Broken(error)) => {
                     let source = self.master.address();

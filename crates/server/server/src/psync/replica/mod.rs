@@ -164,8 +164,8 @@ fn make_independent(server: &Arc<Server>, order: &ReplicaOfAction) -> CommandRes
     server.config.set_replicaof(None);
     *server.replica.following.lock() = None;
     let offset = server.replica.offset(&before);
-    // After a migration from Redis, none of that server's replicas will connect here, so enabling
-    // the feed would only add overhead.
+    // Only prepare to serve replicas if some are expected. After a migration from Redis, the old
+    // server's replicas will not connect here, so the replication feed would be pure overhead.
     let expects_replicas =
         matches!(order, ReplicaOfAction::End) || !server.primary.feed.status().replicas.is_empty();
     let inheritance =

@@ -98,8 +98,8 @@ pub(super) fn run(server: &Arc<Server>, following: &SourceState) {
 
 /// Waits for operations that began before `REPLICAOF` or a restart and may still change the data.
 fn await_last_change(server: &Server, following: &SourceState) {
-    // Flush the queues before listing the writing jobs, because a command that holds a queue may be
-    // about to start one.
+    // Flush the write queues before listing the jobs that write, because a command that holds a
+    // queue's lock may be about to start such a job.
     server.data.propose_all();
     server.jobs.writing_jobs().wait_until_finished();
     let is_changing = || {

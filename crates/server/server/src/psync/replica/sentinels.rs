@@ -17,9 +17,9 @@ use crate::psync::replica::state::Replica;
 /// The channel to which each Sentinel subscribes on each server.
 pub(crate) const HELLO_CHANNEL: &[u8] = b"__sentinel__:hello";
 
-/// Returns whether Sentinels may choose this replica's master. They may not in a cluster, which
-/// elects its own leaders, or if the source is a Sentinel or a cluster, in which case the replica
-/// discovers its masters itself.
+/// Returns whether Sentinels may choose this replica's master. This is false in a cluster, which
+/// elects its own leaders. It is also false if the configured source is a Sentinel or a Redis
+/// Cluster, because the replica then discovers its masters itself.
 fn is_controlled(cluster: Option<&ClusterHandle>, following: &SourceState) -> bool {
     cluster.is_none() && following.master_address() == following.source
 }

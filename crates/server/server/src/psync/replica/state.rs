@@ -89,8 +89,8 @@ pub(crate) struct MasterStatus {
     pub offset: Option<u64>,
     /// The replication id of the master, to which `offset` refers.
     pub history: Option<String>,
-    /// The time to which the expiry clock may advance. No command still in transit can extend a
-    /// deadline earlier than this.
+    /// The time up to which keys may safely expire on this replica. No command still in transit
+    /// from the master can extend an earlier deadline.
     pub caught_up_to: UnixMillis,
     /// A handle to the socket, which other threads shut down to interrupt a blocked read.
     pub socket: Option<TcpStream>,

@@ -62,7 +62,8 @@ pub(crate) struct OffsetTracker {
 struct Entries {
     /// The dataset's position, including the writes in the open batch.
     position: Option<ReplicationPosition>,
-    /// The position excluding the open batch, which is restored if that batch is rejected.
+    /// The replication position before the writes in the open batch. The tracker rolls back to it
+    /// if that batch is rejected.
     accepted: Option<ReplicationPosition>,
     /// The position of the batch that is being proposed.
     stamped: Option<ReplicationPosition>,
@@ -189,8 +190,9 @@ impl OffsetTracker {
     /// its batch to `queue`.
     pub fn record_commit(&self, queue: &mut QueueState) {
         if self.is_on.load(Ordering::Relaxed) {
-            // Propose the open batch first, because it does not contain this command. If the log
-            // rejects that batch, its own writers get the error.
+            // The open batch does not contain this command, so propose it before advancing the
+            // position. An error can be ignored here, because it is reported to that batch's
+            // writers.
             let _ = queue.make_room();
             let mut entries = self.entries.lock();
             entries.has_effects = true;
@@ -300,8 +302,9 @@ fn commits_replacement(operation: Operation<'_>) -> bool {
         && ReplacementPhase::from_marker(value) == Some(ReplacementPhase::Removing)
 }
 
-/// Returns whether an operation changes visible keys. Collection elements do not count, because
-/// they become visible only with their root record or through a tracked command.
+/// Returns whether an operation changes keys that clients can see. Writes to collection elements do
+/// not count, because they only become visible through a write to the collection's own key, or
+/// through a command whose position is already tracked.
 fn changes_keys(Operation { keyspace, .. }: Operation<'_>) -> bool {
     ![ELEMENTS.number, CHANGES.number].contains(&keyspace) && !is_staged(keyspace)
 }

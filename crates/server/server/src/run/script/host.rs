@@ -67,8 +67,8 @@ pub(super) struct ScriptHost<'h, 'c, 's> {
     /// The error that aborts the script. Once this is set, no further command runs, even if the
     /// script catches the error.
     stop: Option<CommandError>,
-    /// Number of change notes in the open batch that have already been charged or that predate the
-    /// script.
+    /// Number of change notifications in the open batch that need no further memory accounting,
+    /// because they were already charged or predate the script.
     charged_notes: Option<usize>,
     /// The last command's error, which is not yet in the statistics. Counting is deferred so that
     /// it is not counted twice if the script fails with it.
@@ -163,8 +163,8 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
     fn check_killed(&mut self) -> CommandResult {
         let Some(text) = self.running.and_then(RunningScript::kill_error) else { return Ok(()) };
         self.cx.turn.unit.record_killed_script();
-        // As in Redis, a transaction continues after a killed script that has not written. Redis
-        // cannot kill other scripts, so those are rolled back.
+        // As in Redis, a transaction continues if one of its scripts is killed before writing. A
+        // script that has already written, which Redis could not kill, is rolled back instead.
         match self.mode == CommandMode::Transaction && !self.has_written {
             true => Err(CommandError::new(text)),
             false => Err(CommandError::Limit(text.into())),
@@ -223,8 +223,9 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         spec.keys(&args).try_for_each(|key| self.check_key(&args[key]))
     }
 
-    /// Checks that the server still accepts writes. In Redis, the role cannot change between a
-    /// script's writes, so here such a change rolls back the whole request.
+    /// Checks that the server still accepts writes. If it has become a replica while the script was
+    /// running, the whole request is rolled back, because scripts written for Redis never see a
+    /// role change between their writes.
     fn check_writable(&mut self) -> CommandResult {
         self.cx.server().check_writable(self.cx.session.request_origin()).map_err(|error| {
             let has_own_batch =
@@ -233,9 +234,10 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         })
     }
 
-    /// Charges the script for the change notes of its earlier writes. The batch size limit does not
-    /// bound them, because each note copies its key, whereas the write of an element is small
-    /// however long that key is.
+    /// Charges the script for the memory of the change notifications that its writes have queued.
+    ///
+    /// The batch size limit does not bound this memory. Each notification holds a copy of the key,
+    /// whereas the write of a collection element stays small even if the key is long.
     fn charge_notes(&mut self) -> CommandResult {
         let notes = self.cx.queue().notes();
         let count = notes.len();
@@ -427,8 +429,9 @@ const STALE_REPLICA: CommandError =
     CommandError::text("ERR Can not execute the command on a stale replica");
 const READ_ONLY: CommandError =
     CommandError::text("ERR Write commands are not allowed from read-only scripts.");
-/// The error for a key outside the script's shard, which rolls the script back. Redis Cluster keeps
-/// the earlier writes, but accepts any key on the same node.
+/// The error for accessing a key outside the script's shard, which rolls the script back. Redis
+/// Cluster differs in two ways: it accepts any key on the same node, and it keeps the earlier
+/// writes after this error.
 const NOT_LOCAL: CommandError =
     CommandError::limit("ERR Script attempted to access a non local key in a cluster node");
 /// The error for a key in another slot. It also rolls the script back, so that the outcome does not

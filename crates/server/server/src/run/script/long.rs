@@ -64,7 +64,8 @@ impl MovedUnit for LongScript {
         match invocation.run(cx, reply) {
             Ok(()) => Ok(None),
             Err(error) if error.rolls_back_request() => Err(error),
-            // As in Redis, the writes before the error stay, so it is reported after the commit.
+            // As in Redis, the writes that a script made before it failed are kept. Commit them
+            // first, and then report the error.
             Err(error) => Ok(Some(Box::new(|_, _| Err(error)))),
         }
     }

@@ -148,9 +148,10 @@ fn port(arguments: &Start, number: u16) -> u16 {
     arguments.port + number - 1
 }
 
-/// Returns the numbers of the nodes to start: the first `--nodes`, plus any others that already
-/// have a directory, because the cluster depends on them. Such extra nodes are skipped if the user
-/// is already running them.
+/// Returns the numbers of the nodes to start.
+///
+/// These are the first `--nodes` nodes, plus any others that already have a data directory, because
+/// the cluster depends on them. An extra node is skipped if it is already running.
 fn numbers(arguments: &Start, directory: &Path) -> Vec<u16> {
     let is_left = |number: &u16| {
         arguments.directory(directory, *number).exists()

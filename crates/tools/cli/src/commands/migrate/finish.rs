@@ -207,8 +207,8 @@ fn cut_over(
     let mut before = Vec::new();
     for Master { link, .. } in &mut source.masters {
         let required = ReplicaRequirement::of(link)?.ok_or_else(|| cannot_stop_writes(link))?;
-        // If the impossible value is already set, it was left by an earlier run that was killed and
-        // must not be restored.
+        // If `min-replicas-to-write` already has the value that blocks all writes, an earlier
+        // migration was killed and left it behind. That value must not be restored afterwards.
         let is_own = required.replicas != ReplicaRequirement::IMPOSSIBLE.replicas;
         before.push(if is_own { required } else { ReplicaRequirement { replicas: 0, ..required } });
     }

@@ -41,7 +41,8 @@ struct JsonProducers {
     max_size: u64,
     added: u64,
     duplicates: u64,
-    /// The remembered messages, each as its producer, its name and the id of its stream entry.
+    /// The messages tracked for deduplication, each as a producer ID, an idempotency ID and the ID
+    /// of the resulting stream entry.
     messages: Vec<(JsonBytes, JsonBytes, JsonEntryId)>,
 }
 

@@ -26,7 +26,8 @@ const FLAGS: [(&str, u64); 7] = [
     ("NOINDEX", 0x4),
 ];
 const IS_PHONETIC: u64 = 0x8;
-/// A flag that is implied by the field's path and therefore needs no option.
+/// A field flag that Redis derives from the field's path, so it has no corresponding `FT.CREATE`
+/// option.
 const HAS_UNORDERED_VALUES: u64 = 0x80;
 /// The case sensitivity bit in the separate flags word of a tag field.
 const IS_CASE_SENSITIVE: u64 = 0x1;
@@ -72,8 +73,8 @@ pub(super) fn schema_arguments(fields: Vec<Field>) -> Words {
         let is_ambiguous = fields.peek().is_some_and(|next| field.may_take(&next.words[0]));
         words.extend(field.words);
         if is_ambiguous {
-            // Separate an ambiguous field name with `SCHEMA ADD`, which is also how `FT.ALTER`
-            // stores it.
+            // This field's name could be mistaken for an option of the previous field. Separate the
+            // two with `SCHEMA ADD`, as `FT.ALTER` does.
             words.extend(["SCHEMA", "ADD"].map(Vec::from));
         }
     }

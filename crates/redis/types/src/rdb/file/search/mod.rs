@@ -30,8 +30,8 @@ const HAS_BYTE_OFFSETS: u64 = 0x40;
 const IS_WIDE: u64 = 0x80;
 const HAS_SYNONYMS: u64 = 0x100;
 const IS_TEMPORARY: u64 = 0x200;
-/// The mask of all recognized index flags. Those without a named constant either duplicate field
-/// properties or affect only the initial key scan.
+/// The mask of all recognized index flags. Some have no named constant, because they only duplicate
+/// field properties or only affect the initial key scan.
 const KNOWN_FLAGS: u64 = 0xf_ffff;
 
 /// The language names, in the order of their numeric codes in the RDB encoding.

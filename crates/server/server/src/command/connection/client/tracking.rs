@@ -109,9 +109,10 @@ fn check_prefixes(known: &BTreeSet<Arc<[u8]>>, new: &[&[u8]]) -> CommandResult {
     Ok(())
 }
 
-/// Finds a member of `set` that is a prefix of `prefix` or starts with it. Apart from the empty
-/// prefix, members never overlap each other, so only the empty prefix and the two neighbors of
-/// `prefix` need checking.
+/// Finds a member of `set` that overlaps `prefix`, meaning that one starts with the other.
+///
+/// The non-empty members never overlap each other, so it is enough to check the empty prefix and
+/// the two sorted neighbors of `prefix`.
 fn overlapping<'s, T: Borrow<[u8]> + Ord>(set: &'s BTreeSet<T>, prefix: &[u8]) -> Option<&'s [u8]> {
     let text = |member: &'s T| -> &'s [u8] { member.borrow() };
     let until: (Bound<&[u8]>, Bound<&[u8]>) = (Bound::Unbounded, Bound::Included(prefix));

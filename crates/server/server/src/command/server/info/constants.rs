@@ -1,8 +1,8 @@
-//! The fields of `INFO` and `MEMORY STATS` that describe a mechanism of Redis which does not exist
-//! here. They are reported with a fixed value, because some tools fail if a field is missing.
+//! `INFO` and `MEMORY STATS` fields that describe Redis mechanisms which this server does not have.
+//! They are reported with fixed values, because some tools fail if a field is missing.
 //!
-//! `docs/monitoring.md` gives the reason for each constant, and a test checks that it lists exactly
-//! these fields. Another test drives a workload, and fails if an undocumented field remains 0.
+//! `docs/monitoring.md` explains each constant, and a test checks that the document lists exactly
+//! these fields. Another test runs a workload and fails if an undocumented field remains 0.
 
 /// The section, the name and the value of each constant field of `INFO`.
 pub(super) const INFO: &[(&str, &str, &str)] = &[

@@ -87,8 +87,8 @@ pub(crate) struct FeedSettings {
 struct History {
     /// The current replication ID, as 40 hexadecimal digits.
     id: String,
-    /// The last replication ID that the feed generated itself. A stored feed uses the change
-    /// stream's ID instead.
+    /// The last replication ID that the feed generated itself. While the feed is persisted in the
+    /// change stream, the stream's ID is used instead.
     own_id: String,
     /// The earlier replication history that this one continues, if any.
     previous: Option<PreviousHistory>,
@@ -100,8 +100,8 @@ struct History {
     /// The state used while the feed is persisted in the change stream, or `None` if it is only in
     /// memory.
     stored: Option<StoredFeedState>,
-    /// The offset at which the feed joined the change stream. A replica must reach this offset
-    /// before any earlier write counts as acknowledged.
+    /// The offset from which the feed has been persisted in the change stream. Earlier writes only
+    /// count as acknowledged by a replica once it has reached this offset.
     joined_at: u64,
     /// The term in which this node leads a replicated server.
     term: Option<Term>,
@@ -292,8 +292,9 @@ impl ReplicationFeed {
         }
     }
 
-    /// Runs `work` and replicates it as `commands` instead of as its individual batches, unless the
-    /// feed is stored. The caller must have locked all keys.
+    /// Runs `work`, and sends replicas `commands` in place of the individual writes that it makes.
+    /// No substitution is made if the feed is persisted in the change stream. The caller must have
+    /// locked all keys.
     ///
     /// # Errors
     /// Returns the error from `work`. Because the work may have been partly done, replicas then
@@ -338,8 +339,8 @@ impl Observer for ReplicationFeed {
         if history.skips_batches || !self.is_enabled() {
             return;
         }
-        // A batch whose outcome is unknown contains a change stream span but is marked as
-        // undescribed, so its span is not used.
+        // A batch whose outcome is unknown is marked `Undescribed`. Ignore the replication data
+        // that such a batch carries for the change stream.
         let may_have_span = history.stored.is_some() && notes != [BatchNote::Undescribed];
         let before = history.backlog.end_offset();
         if let Some(span) = may_have_span.then(|| ReplicationSpan::from_batch(batch)).flatten() {
@@ -365,7 +366,8 @@ impl History {
         self.replicas.iter_mut().find(|replica| replica.client.id() == client)
     }
 
-    /// Translates and appends the changes of a batch that has no span in the change stream.
+    /// Translates a batch into Redis commands and appends them to the feed. Used for batches whose
+    /// commands are not already recorded in the change stream.
     fn append_changes(
         &mut self,
         store: &KvStore,

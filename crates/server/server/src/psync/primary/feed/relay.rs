@@ -96,8 +96,8 @@ impl ReplicationFeed {
         history.trim();
     }
 
-    /// Continues the history that ends at `end` under a new ID of this server, and resumes
-    /// translating local batches. The dataset must be at `end`, with no write in flight.
+    /// Switches from relaying a source to acting as a primary. The replication history continues
+    /// from `end` under a new ID. The dataset must be at `end`, with no write in flight.
     pub fn continue_as_primary(&self, end: &ReplicationPosition, resumption: Resumption) {
         self.begin_relay(end);
         let mut history = self.history.lock();
@@ -110,8 +110,9 @@ impl ReplicationFeed {
         }
     }
 
-    /// Stops relaying without letting any replica resume. Offsets still continue from `offset`,
-    /// because Sentinels compare them with those of replicas that missed the failover.
+    /// Stops relaying the source's stream, and forces all replicas to resynchronize. Offsets still
+    /// continue from `offset`, because Sentinels compare this server's offset with those of
+    /// replicas that missed the failover.
     pub fn abandon_relay(&self, offset: u64) {
         let mut history = self.history.lock();
         if !self.is_enabled() {

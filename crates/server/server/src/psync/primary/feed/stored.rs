@@ -139,8 +139,9 @@ impl History {
         }
     }
 
-    /// Detaches the feed from the change stream after a batch without a span, and continues in
-    /// memory. The ID can be kept because no later span will use it.
+    /// Stops persisting the feed and continues in memory, after a batch was not recorded in the
+    /// change stream. The replication ID can be kept, because the change stream will not use it
+    /// again.
     pub(super) fn leave_stream(&mut self) {
         if let Some(stored) = self.stored.take() {
             tracing::warn!(

@@ -11,7 +11,7 @@ use super::{History, ReplicationFeed};
 use crate::psync::position::ReplicationPosition;
 
 pub(super) struct FeedCapture {
-    /// The backlog offset up to which bytes have been copied into the tap.
+    /// The backlog offset up to which bytes have been copied into the capture buffer.
     pub offset: u64,
     /// The buffered complete commands, or the reason why some were lost.
     pub commands: Result<Vec<u8>, &'static str>,
@@ -43,10 +43,10 @@ impl ReplicationFeed {
         });
     }
 
-    /// Returns the next commands from the tap, or an empty buffer if none arrive within `timeout`.
+    /// Returns the next captured commands, or an empty buffer if none arrive within `timeout`.
     ///
     /// # Errors
-    /// Returns the reason if the tap has missed changes.
+    /// Returns the reason if the capture has missed changes.
     pub fn read_captured_commands(&self, timeout: Duration) -> Result<Vec<u8>, &'static str> {
         let mut history = self.history.lock();
         history.tap.iter_mut().for_each(|tap| tap.taken = 0);
@@ -72,8 +72,8 @@ impl ReplicationFeed {
 }
 
 impl History {
-    /// Copies new backlog bytes into the tap. This must be called before the backlog frees any
-    /// bytes.
+    /// Copies new backlog bytes into the capture buffer. This must be called before the backlog
+    /// frees any bytes.
     pub(super) fn capture_new_bytes(&mut self) {
         let Some(FeedCapture { offset, commands: outcome, .. }) = &mut self.tap else { return };
         let Ok(commands) = outcome else { return };
