@@ -105,7 +105,7 @@ impl Compactor {
 
     /// Returns whether compaction is running, or another maintenance task that cannot run
     /// concurrently with compaction.
-    pub fn is_running(&self) -> bool {
+    fn is_running(&self) -> bool {
         self.maintenance.try_lock().is_none()
     }
 

@@ -283,12 +283,7 @@ impl KvStore {
         let core = self.core();
         let segments = &core.contents.segments;
         if core.options.maintenance == Maintenance::Background {
-            return match segments.reserve.fullness() {
-                // A running compaction may be using the reserved space only temporarily, so make
-                // updates wait instead of rejecting them.
-                DiskFullness::Exhausted if core.compactor.is_running() => DiskFullness::Backlogged,
-                fullness => fullness,
-            };
+            return segments.reserve.fullness();
         }
         // Without a maintenance thread, the reserve must be restored here, and waiting would not
         // free any space.
