@@ -101,7 +101,7 @@ impl Context {
     /// write permission or the file system is read-only.
     pub fn read_directory(&self, directory: &Path) -> aryavarth::Result<KvStore> {
         match KvStore::open_with(directory, self.read_options()) {
-            Err(error) if error.is_access_denied() => {
+            Err(error) if error.is_access_refused() => {
                 KvStore::open_with(directory, self.read_options().access(StoreAccess::ReadOnly))
             }
             opened => opened,
