@@ -76,7 +76,7 @@ pub trait Appendable {
 
 impl<'a> Operation<'a> {
     /// Builds the log record for this operation in `shard`.
-    pub(crate) fn to_log_record(
+    pub(crate) fn as_log_record(
         &self,
         shard: ShardId,
         sequence: Sequence,
@@ -93,7 +93,7 @@ impl<'a> Operation<'a> {
 
 impl Appendable for Operation<'_> {
     fn record(&self, sequence: Sequence, batch: BatchPosition) -> Record<'_> {
-        self.to_log_record(ShardId(0), sequence, batch)
+        self.as_log_record(ShardId(0), sequence, batch)
     }
 
     fn claim(&self) -> SpaceClaim {

@@ -157,7 +157,7 @@ impl<'a> InnerNode<'a> {
         Separators::load(self.memory, self.node.separators, self.len() - 1)
     }
 
-    pub fn to_branch(&self) -> Branch {
+    pub fn as_branch(&self) -> Branch {
         Branch { children: self.children().collect(), separators: self.separators().keys() }
     }
 

@@ -284,7 +284,7 @@ impl Writer {
 
     /// Returns an editable copy of an inner node and discards the original.
     pub fn take_branch(&mut self, node: Child, height: u8) -> Branch {
-        let branch = InnerNode::load(self.arena.memory(), node, height).to_branch();
+        let branch = InnerNode::load(self.arena.memory(), node, height).as_branch();
         self.discard_inner(node, height);
         branch
     }

@@ -34,7 +34,7 @@ impl Appendable for RecordDraft<'_> {
                 (RecordKind::State, *shard, STATE_KEY, &value[..])
             }
             RecordDraft::Effect { shard, draft } => {
-                return draft.to_log_record(*shard, sequence, batch);
+                return draft.as_log_record(*shard, sequence, batch);
             }
         };
         let keyspace = KeyspaceNumber::DEFAULT;

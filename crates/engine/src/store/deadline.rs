@@ -107,13 +107,13 @@ impl<'a> DeadlineDraft<'a> {
         DeadlineDraft { operation, place: value.map(|value| value.place.encode()) }
     }
 
-    pub fn to_log_record(
+    pub fn as_log_record(
         &self,
         shard: ShardId,
         sequence: Sequence,
         batch: BatchPosition,
     ) -> Record<'_> {
-        let record = self.operation.to_log_record(shard, sequence, batch);
+        let record = self.operation.as_log_record(shard, sequence, batch);
         match &self.place {
             Some(place) => Record { kind: RecordKind::Deadline, value: place, ..record },
             None => record,
@@ -123,7 +123,7 @@ impl<'a> DeadlineDraft<'a> {
 
 impl Appendable for DeadlineDraft<'_> {
     fn record(&self, sequence: Sequence, batch: BatchPosition) -> Record<'_> {
-        self.to_log_record(ShardId(0), sequence, batch)
+        self.as_log_record(ShardId(0), sequence, batch)
     }
 
     fn encoded_length(&self) -> u64 {
