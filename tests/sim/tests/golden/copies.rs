@@ -36,13 +36,15 @@ fn with_a_removed_node() -> Session {
 }
 
 /// Checks that draining node 2 waits while `fault` disables the replica on node 3, and completes
-/// after `remedy`. The fault takes `delay_millis` to disable the replica.
-fn drain_waits_for(fault: &str, delay_millis: u64, remedy: &str) {
+/// after `remedy`.
+fn drain_waits_for(fault: &str, remedy: &str) {
     let mut session = three_nodes();
     run_script_lines(&mut session, &format!("!start 4; {fault}"));
-    let write = format!("~> SET large {}", "x".repeat(2000));
-    (0..60).for_each(|_| assert_reply(&mut session, &write, "OK"));
-    run_script_lines(&mut session, &format!("!sleep {}ms", delay_millis + 9000));
+    // The keys differ, because compaction could otherwise make room on a full disk.
+    for key in 0..60 {
+        assert_reply(&mut session, &format!("~> SET large{key} {}", "x".repeat(2000)), "OK");
+    }
+    run_script_lines(&mut session, "!sleep 9000ms");
     assert_reply(&mut session, "~!admin drain 2", "OK");
     run_script_lines(&mut session, "!sleep 5000ms");
     await_table(&mut session, |table| table.contains("shard 1 on 1 2 3,"));
@@ -52,13 +54,12 @@ fn drain_waits_for(fault: &str, delay_millis: u64, remedy: &str) {
 
 #[test]
 fn a_drain_waits_for_a_dead_node() {
-    drain_waits_for("!crash 3", 0, "!start 3");
+    drain_waits_for("!crash 3", "!start 3");
 }
 
 #[test]
 fn a_drain_waits_for_a_stopped_copy_on_a_reachable_node() {
-    // A follower with a full disk waits ten seconds for compaction before its replica stops.
-    drain_waits_for("!fill 3", 10_000, "!free 3");
+    drain_waits_for("!fill 3", "!free 3");
 }
 
 #[test]

@@ -156,7 +156,11 @@ impl Admission {
             return Some(reservation);
         }
         let needed = totals.all + SEGMENT_OVERHEAD;
-        if needed <= store.room().now(SpaceClaim::Remove) {
+        let room = store.room();
+        // If compaction cannot make the room, deferring would only hide the full disk, and
+        // placement would count this replica as a sound copy.
+        let is_futile = needed > room.after_compaction(SpaceClaim::Remove);
+        if needed <= room.now(SpaceClaim::Remove) || is_futile {
             *self.deferrals.lock() = None;
             return Some(reservation);
         }
