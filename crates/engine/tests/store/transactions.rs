@@ -73,7 +73,7 @@ fn transactions_on_single_keys_are_linearizable() {
                             3 => Request::Claim(value),
                             _ => Request::Add(1),
                         };
-                        let keyspace = if key % 2 == 0 { &**store } else { ordered };
+                        let keyspace = if key.is_multiple_of(2) { &**store } else { ordered };
                         let begun = now();
                         let answer = run(store, keyspace, key, request);
                         let end = Some((answer, now()));
