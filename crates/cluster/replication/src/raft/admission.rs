@@ -11,7 +11,8 @@
 //!   and asks compaction for the room. The leader sends them again after each heartbeat. In the
 //!   meantime the follower continues to commit, purge and compact.
 //!
-//! If a follower still lacks the room after [`MAX_DEFERRAL`], it accepts the entries. The failed
+//! If live data alone fills the disk, or the room is still missing after [`MAX_DEFERRAL`], the
+//! follower accepts the entries. The failed
 //! append then stops the replica, which reports the full disk to the operator.
 
 use std::sync::Arc;
@@ -157,9 +158,9 @@ impl Admission {
         }
         let needed = totals.all + SEGMENT_OVERHEAD;
         let room = store.room();
-        // If compaction cannot make the room, deferring would only hide the full disk, and
+        // If the disk will still be full after compaction, deferring would only hide that, and
         // placement would count this replica as a sound copy.
-        let is_futile = needed > room.after_compaction(SpaceClaim::Remove);
+        let is_futile = room.after_compaction(SpaceClaim::Growth) == 0;
         if needed <= room.now(SpaceClaim::Remove) || is_futile {
             *self.deferrals.lock() = None;
             return Some(reservation);
