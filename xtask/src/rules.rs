@@ -114,7 +114,7 @@ pub const WALLS: &[NameRestriction] = &[
     NameRestriction {
         around: &["crates/redis/commands/", "crates/server/server/src/command/"],
         except: &[],
-        names: "Found::Missing Found::Small Found::Large is_root is_large( CollectionId .queue() \
+        names: "FoundCollection:: is_root is_large( CollectionId .queue() \
                 .keyspace( EntryRef write_queues",
         why: "a command uses the handles of `keyspace`, which know the store and the write queues",
     },

@@ -113,7 +113,7 @@ fn format_path(
     // Drop the document's reference to the text, so that the text can be taken without a copy.
     drop(document);
     steps.with_budget(cx, |budget| {
-        if path.is_root() && layout == JsonFormatting::default() {
+        if path.selects_root() && layout == JsonFormatting::default() {
             let mut text = Rc::unwrap_or_clone(text);
             if !path.is_legacy() {
                 budget.charge_allocation(text.len())?;

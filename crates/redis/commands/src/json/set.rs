@@ -73,8 +73,8 @@ fn write_at(
     let new = steps.parse(cx, new)?;
     let needs = match (document.exists(), how) {
         (false, WriteMode::OnlyReplace) => return Ok(false),
-        (true, WriteMode::OnlyAdd) if path.is_root() => return Ok(false),
-        (false, _) | (true, WriteMode::Set | WriteMode::OnlyReplace) if path.is_root() => {
+        (true, WriteMode::OnlyAdd) if path.selects_root() => return Ok(false),
+        (false, _) | (true, WriteMode::Set | WriteMode::OnlyReplace) if path.selects_root() => {
             let text =
                 steps.with_budget(cx, |budget| Ok(aryavarth_jsonpath::print(&new, budget)?))?;
             document.replace(text, DocumentWriteKind::Whole);
@@ -136,7 +136,7 @@ pub(super) fn del(
     let mut steps = StepBudget::new();
     let path = steps.parse_path(cx, args.get(2))?;
     let mut count = usize::from(document.exists());
-    if document.exists() && !path.is_root() {
+    if document.exists() && !path.selects_root() {
         let view = DocumentView::load(cx, &mut document, &path, NeededJsonPart::Parent)?;
         let rest = steps.with_budget(cx, |budget| {
             let mut root = aryavarth_jsonpath::parse_with_budget(&view.text, budget)?;
@@ -146,7 +146,7 @@ pub(super) fn del(
         rest.map_or(Ok(()), |text| view.store(cx, &mut document, text))?;
     }
     // As in Redis 8, removing the last element of the root also deletes the key.
-    match count > 0 && (path.is_root() || document.length() == "[]".len()) {
+    match count > 0 && (path.selects_root() || document.length() == "[]".len()) {
         true => document.remove(cx, "json.del"),
         false => document.save(cx, "json.del")?,
     }

@@ -88,7 +88,7 @@ impl Path {
     }
 
     /// Returns whether this is the root path, `$` or `.`.
-    pub fn is_root(&self) -> bool {
+    pub fn selects_root(&self) -> bool {
         self.steps.is_empty()
     }
 
