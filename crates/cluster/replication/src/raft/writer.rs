@@ -15,9 +15,9 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+#[cfg(feature = "simulation")]
 use aryavarth::planted::{PlantedBug, is_planted};
 use aryavarth::{DiskFullness, Effect};
-#[cfg(feature = "simulation")]
 use aryavarth_base::blocking::in_place;
 use aryavarth_raft::{ReplicationTask, Role, WriteCount};
 use futures_util::StreamExt as _;
