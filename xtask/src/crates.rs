@@ -65,7 +65,7 @@ pub fn check_aliases(tree: &SourceTree) -> Vec<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tree::finding_locations;
+    use crate::tree::extract_locations;
 
     #[test]
     fn each_form_of_a_dependency_needs_permission() {
@@ -86,7 +86,7 @@ mod tests {
             ("Cargo.toml", "a.package = \"aryavarth-a\""),
         ]);
         assert_eq!(
-            finding_locations(&check_aliases(&tree)),
+            extract_locations(&check_aliases(&tree)),
             ["tests/fuzz/a.rs:2", "tests/fuzz/a.rs:3", "Cargo.toml"]
         );
     }

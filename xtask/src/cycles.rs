@@ -92,7 +92,7 @@ fn reaches(imports: &Imports<'_>, start: &str, goal: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tree::finding_locations;
+    use crate::tree::extract_locations;
 
     fn with_last(text: &str) -> SourceTree {
         SourceTree::from_files(&[
@@ -107,7 +107,7 @@ mod tests {
     fn each_form_of_an_import_closes_a_cycle() {
         for text in ["crate::a::f();", "use crate::{\nd::{e, f},\na};", "use super::super::a;"] {
             assert_eq!(
-                finding_locations(&check(&with_last(text), "x", Some("x"), &[])),
+                extract_locations(&check(&with_last(text), "x", Some("x"), &[])),
                 ["a.rs:2", "b/mod.rs:1", "c/part.rs:1"].map(|it| format!("crates/x/src/{it}"))
             );
         }
@@ -151,7 +151,7 @@ mod tests {
         let text = "// crate::a\n#[cfg(test)]\nuse crate::a;\nuse super::a;\nuse crate::{d::{a}};";
         assert!(check(&with_last(text), "x", Some("x"), &[]).is_empty());
         assert_eq!(
-            finding_locations(&check(&with_last(text), "renamed", Some("x"), &[])),
+            extract_locations(&check(&with_last(text), "renamed", Some("x"), &[])),
             ["renamed"]
         );
     }

@@ -3,12 +3,12 @@
 use crate::rules::{self, NameRestriction};
 use crate::tree::{File, SourceTree};
 
-pub fn check_headings(tree: &SourceTree) -> Vec<String> {
+pub fn check_module_docs(tree: &SourceTree) -> Vec<String> {
     let bare = tree.rust_files().filter(|file| !file.text.starts_with("//!"));
     bare.map(|file| format!("{}: begin with //! and the purpose of the file", file.path)).collect()
 }
 
-pub fn check_unfinished_markers(tree: &SourceTree, markers: &[&str]) -> Vec<String> {
+pub fn check_todo_markers(tree: &SourceTree, markers: &[&str]) -> Vec<String> {
     let mut findings = Vec::new();
     for file in tree.rust_files().filter(|file| file.path != rules::PATH) {
         for marker in markers.iter().filter(|marker| file.text.contains(**marker)) {
@@ -18,7 +18,7 @@ pub fn check_unfinished_markers(tree: &SourceTree, markers: &[&str]) -> Vec<Stri
     findings
 }
 
-pub fn forbidden_names(tree: &SourceTree, walls: &[NameRestriction]) -> Vec<String> {
+pub fn check_forbidden_names(tree: &SourceTree, walls: &[NameRestriction]) -> Vec<String> {
     let mut findings = Vec::new();
     for NameRestriction { around, except, names, why } in walls {
         for folder in around.iter().chain(*except) {
@@ -30,7 +30,7 @@ pub fn forbidden_names(tree: &SourceTree, walls: &[NameRestriction]) -> Vec<Stri
         for file in
             tree.production_files().filter(|file| is_in(file, around) && !is_in(file, except))
         {
-            for line in file.lines_without_tests() {
+            for line in file.non_test_lines() {
                 let code = with_whole_paths(&line.code);
                 if let Some(name) = names.split(' ').find(|name| code.contains(name)) {
                     findings.push(format!("{}:{}: names `{name}`; {why}", file.path, line.number));
@@ -50,7 +50,7 @@ fn with_whole_paths(code: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tree::finding_locations;
+    use crate::tree::extract_locations;
 
     #[test]
     fn a_file_needs_a_heading_and_must_be_finished() {
@@ -58,8 +58,8 @@ mod tests {
             ("crates/a/src/good.rs", "//! A.\nuse a;"),
             ("crates/a/src/bad.rs", "use a;\nuse b;\n// LATER"),
         ]);
-        for findings in [check_headings(&tree), check_unfinished_markers(&tree, &["LATER"])] {
-            assert_eq!(finding_locations(&findings), ["crates/a/src/bad.rs"]);
+        for findings in [check_module_docs(&tree), check_todo_markers(&tree, &["LATER"])] {
+            assert_eq!(extract_locations(&findings), ["crates/a/src/bad.rs"]);
         }
     }
 
@@ -71,7 +71,7 @@ mod tests {
         let except = &["crates/a/src/os"];
         let wall = NameRestriction { around, except, names: "std::net std::fs", why: "" };
         assert_eq!(
-            finding_locations(&forbidden_names(
+            extract_locations(&check_forbidden_names(
                 &SourceTree::from_files(&paths.map(|path| (path, text))),
                 &[wall]
             )),

@@ -23,7 +23,7 @@ pub fn check(tree: &SourceTree, reasons: &[&str]) -> Vec<String> {
 }
 
 /// Returns the names of the ignored tests whose reason starts with `reason`.
-pub fn names<'a>(tree: &'a SourceTree, reason: &str) -> Vec<&'a str> {
+pub fn ignored_test_names<'a>(tree: &'a SourceTree, reason: &str) -> Vec<&'a str> {
     all(tree).iter().filter(|test| test.reason.starts_with(reason)).map(|test| test.name).collect()
 }
 
@@ -79,7 +79,7 @@ mod tests {
     #[test]
     fn tests_are_listed_by_their_reason() {
         let tree = with("#[ignore = \"long; an hour\"]");
-        assert_eq!(names(&tree, "long;"), ["slow"]);
-        assert!(names(&tree, "needs root").is_empty());
+        assert_eq!(ignored_test_names(&tree, "long;"), ["slow"]);
+        assert!(ignored_test_names(&tree, "needs root").is_empty());
     }
 }

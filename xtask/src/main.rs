@@ -43,7 +43,7 @@ fn main() -> ExitCode {
         ["pages"] => pages::check(&tree),
         ["ignored"] => ignored(&tree),
         ["list-ignored", reason] => {
-            ignored::names(&tree, reason).iter().for_each(|name| println!("{name}"));
+            ignored::ignored_test_names(&tree, reason).iter().for_each(|name| println!("{name}"));
             Vec::new()
         }
         _ => vec![USAGE.to_owned()],
@@ -57,19 +57,19 @@ fn main() -> ExitCode {
 
 fn layout(tree: &SourceTree) -> Vec<String> {
     [
-        files::check_headings(tree),
-        files::check_unfinished_markers(tree, rules::UNFINISHED),
-        files::forbidden_names(tree, rules::WALLS),
-        crates::check_dependencies(tree, rules::DEPENDENCIES, rules::CONFINED_LIBRARIES),
+        files::check_module_docs(tree),
+        files::check_todo_markers(tree, rules::UNFINISHED),
+        files::check_forbidden_names(tree, rules::WALLS),
+        crates::check_dependencies(tree, rules::DEPENDENCIES, rules::RESTRICTED_LIBRARIES),
         crates::check_aliases(tree),
-        rules::WITHOUT_CYCLES
+        rules::ACYCLIC_CRATES
             .iter()
-            .flat_map(|&(name, hub)| cycles::check(tree, name, hub, rules::GROUPS_OF_MODULES))
+            .flat_map(|&(name, hub)| cycles::check(tree, name, hub, rules::MODULE_GROUPS))
             .collect(),
     ]
     .concat()
 }
 
 fn ignored(tree: &SourceTree) -> Vec<String> {
-    ignored::check(tree, rules::REASONS_TO_IGNORE)
+    ignored::check(tree, rules::ALLOWED_IGNORE_REASONS)
 }

@@ -89,7 +89,7 @@ fn is_in_source(tree: &SourceTree, name: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::tree::finding_locations;
+    use crate::tree::extract_locations;
 
     const README: &str = "```sh\nls\n```\n```rust\nrun();\n```";
 
@@ -106,7 +106,7 @@ mod tests {
     #[test]
     fn the_example_must_exist_and_be_that_of_the_library() {
         for readme in ["", "```rust\nwalk();\n```"] {
-            assert_eq!(finding_locations(&findings(readme, "")), ["README.md"]);
+            assert_eq!(extract_locations(&findings(readme, "")), ["README.md"]);
         }
     }
 
@@ -116,7 +116,7 @@ mod tests {
             `engine/` `a_b_c_d` `e_f_g_total`";
         assert_eq!(findings(README, good), [""; 0]);
         for bad in ["[a](README.md)", "[a](../../README.md)", "`ib.rs`", "`gone/`", "`h_i_j_k`"] {
-            assert_eq!(finding_locations(&findings(README, bad)), ["docs/tour.md"], "{bad}");
+            assert_eq!(extract_locations(&findings(README, bad)), ["docs/tour.md"], "{bad}");
         }
     }
 }

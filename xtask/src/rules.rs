@@ -54,11 +54,11 @@ pub const DEPENDENCIES: &[(&str, &str)] = &[
 ];
 
 /// Third-party libraries that a crate may use only if its entry in `DEPENDENCIES` lists them.
-pub const CONFINED_LIBRARIES: &[&str] = &["mio", "mlua", "object_store", "tantivy", "tonic"];
+pub const RESTRICTED_LIBRARIES: &[&str] = &["mio", "mlua", "object_store", "tantivy", "tonic"];
 
 /// Crates whose top-level modules must not import each other in a cycle. The second column names
 /// the module, if any, that holds the state of all features and may therefore import them all.
-pub const WITHOUT_CYCLES: &[(&str, Option<&str>)] = &[
+pub const ACYCLIC_CRATES: &[(&str, Option<&str>)] = &[
     ("server", Some("server")),
     ("connections", None),
     ("keyspace", Some("data")),
@@ -67,7 +67,7 @@ pub const WITHOUT_CYCLES: &[(&str, Option<&str>)] = &[
 ];
 /// Directories whose submodules are each treated as a top-level module in the check for import
 /// cycles.
-pub const GROUPS_OF_MODULES: &[&str] = &["psync"];
+pub const MODULE_GROUPS: &[&str] = &["psync"];
 
 /// A rule that forbids non-test code under certain paths from using certain names.
 pub struct NameRestriction {
@@ -114,7 +114,7 @@ pub const WALLS: &[NameRestriction] = &[
     NameRestriction {
         around: &["crates/redis/commands/", "crates/server/server/src/command/"],
         except: &[],
-        names: "FoundCollection:: is_root is_large( CollectionId .queue() \
+        names: "CollectionLookup:: is_root is_large( CollectionId .queue() \
                 .keyspace( EntryRef write_queues",
         why: "a command uses the handles of `keyspace`, which know the store and the write queues",
     },
@@ -124,7 +124,7 @@ pub const UNFINISHED: &[&str] = &["TODO", "FIXME", "todo!(", "unimplemented!("];
 
 /// The allowed prefixes for the reason of an ignored test, each annotated with the step of
 /// `.ci/run` that runs those tests.
-pub const REASONS_TO_IGNORE: &[&str] = &[
+pub const ALLOWED_IGNORE_REASONS: &[&str] = &[
     "long;",                      // long tests
     "exhaustive;",                // exhaustive crashes
     "needs an optimised build",   // counted memory

@@ -97,13 +97,13 @@ impl File {
         self.lines.get_or_init(|| rust::lines(&self.text))
     }
 
-    pub fn lines_without_tests(&self) -> impl Iterator<Item = &Line> {
+    pub fn non_test_lines(&self) -> impl Iterator<Item = &Line> {
         self.lines().iter().filter(|line| !line.is_test)
     }
 }
 
 /// Returns the source location at the start of each finding.
 #[cfg(test)]
-pub fn finding_locations(findings: &[String]) -> Vec<&str> {
+pub fn extract_locations(findings: &[String]) -> Vec<&str> {
     findings.iter().map(|finding| finding.split_once(": ").unwrap().0).collect()
 }

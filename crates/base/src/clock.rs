@@ -17,7 +17,7 @@ const MONOTONIC_CLOCK: ClockId = ClockId::Monotonic;
 #[cfg(feature = "simulation")]
 static SIMULATED_CLOCK: std::sync::OnceLock<fn() -> Option<Duration>> = std::sync::OnceLock::new();
 
-/// Makes [`monotonic`] consult `now` before the real clock. `now` should return `None` on threads
+/// Makes [`monotonic_now`] consult `now` before the real clock. `now` should return `None` on threads
 /// that are not running a simulated node. Only the first call in a process has an effect.
 #[cfg(feature = "simulation")]
 pub fn install_simulated_clock(now: fn() -> Option<Duration>) {
@@ -26,7 +26,7 @@ pub fn install_simulated_clock(now: fn() -> Option<Duration>) {
 
 /// Returns the time that has elapsed since an arbitrary fixed point. It never decreases.
 #[inline]
-pub fn monotonic() -> Duration {
+pub fn monotonic_now() -> Duration {
     #[cfg(feature = "simulation")]
     if let Some(now) = SIMULATED_CLOCK.get().and_then(|now| now()) {
         return now;
@@ -37,11 +37,11 @@ pub fn monotonic() -> Duration {
 
 /// Returns the wall-clock time since the Unix epoch, or zero if the clock is set before the epoch.
 #[expect(clippy::disallowed_methods, reason = "the one place where the server asks for the time")]
-pub fn wall() -> Duration {
+pub fn wall_clock_now() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
 /// Returns the wall-clock time in milliseconds since the Unix epoch.
 pub fn unix_millis() -> u64 {
-    wall().as_millis() as u64
+    wall_clock_now().as_millis() as u64
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 /// A counter that a thread increments to show the watchdog that it is not stuck.
 ///
 /// A loop calls [`advance`](Progress::advance) in each iteration, and must wake up several times a
-/// second. An occasional operation instead holds the guard returned by [`begin`](Progress::begin)
+/// second. An occasional operation instead holds the guard returned by [`begin_operation`](Progress::begin_operation)
 /// while it runs.
 #[derive(Debug, Default)]
 pub struct Progress {
@@ -24,7 +24,7 @@ impl Progress {
 
     /// Records the start of an operation. The watchdog expects progress only until the returned
     /// guard is dropped.
-    pub fn begin(&self) -> OperationGuard<'_> {
+    pub fn begin_operation(&self) -> OperationGuard<'_> {
         self.advance();
         OperationGuard(self)
     }

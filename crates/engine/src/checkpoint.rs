@@ -72,9 +72,9 @@ use crate::options::Options;
 use crate::record::checksum;
 use crate::replicated::tables::Replicas;
 use crate::store::contents::StoreContents;
-use crate::store::maintenance_lock::MaintenanceLock;
-use crate::store::signals::Signals;
-use crate::store::syncer::Syncer;
+use crate::store::maintenance::maintenance_lock::MaintenanceLock;
+use crate::store::maintenance::signals::Signals;
+use crate::store::write::syncer::Syncer;
 
 const HEADER_LENGTH: usize = 32;
 const SEGMENT_LENGTH: usize = 64;
@@ -140,7 +140,7 @@ impl Checkpointer {
     }
 
     /// Estimates the size of the next checkpoint in bytes, with a safety margin.
-    pub fn expected_length(&self) -> u64 {
+    pub fn estimated_size(&self) -> u64 {
         self.contents.keyspaces.len() * size_of::<Entry>() as u64 / 2 * 3
     }
 

@@ -27,7 +27,7 @@
 //!
 //! While keys are expiring, the time in the manifest is kept ahead of the current time, so that a
 //! key that was observed as expired is still expired after a restart. As a result, the clock may
-//! pause for up to [`LEAD`] after an unclean shutdown.
+//! pause for up to [`MANIFEST_TIME_LEAD`] after an unclean shutdown.
 //!
 //! A store in a cluster uses the time that the nodes agree on ([`Timekeeper::Cluster`]), and
 //! nothing expires until they have agreed. If several stores take turns serving the same keys, a
@@ -43,7 +43,7 @@ use crate::ids::UnixMillis;
 use crate::options::Timekeeper;
 
 /// How far the time recorded in the manifest is kept ahead of the current time.
-pub const LEAD: Duration = Duration::from_secs(2);
+pub const MANIFEST_TIME_LEAD: Duration = Duration::from_secs(2);
 /// Offsets between the expiry clock and the wall clock are ignored below this many milliseconds.
 /// Even correct clocks differ slightly between nodes, and a client must read back exactly the
 /// deadline that it set.
@@ -55,7 +55,7 @@ const WORTH_RECORDING: u64 = 100;
 /// The clock as recorded in the manifest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClockRecord {
-    /// The time on the expiry clock, or a time up to [`LEAD`] ahead of it.
+    /// The time on the expiry clock, or a time up to [`MANIFEST_TIME_LEAD`] ahead of it.
     pub time: UnixMillis,
     /// Milliseconds by which the expiry clock was ahead of the wall clock; negative if it was
     /// behind.
@@ -115,7 +115,7 @@ impl ExpiryClock {
     ) -> ExpiryClock {
         let wall = disk.wall_clock();
         let mut start = add_millis(wall, record.deviation);
-        if start.0 + (LEAD.as_millis() as u64) < record.time.0 {
+        if start.0 + (MANIFEST_TIME_LEAD.as_millis() as u64) < record.time.0 {
             // The wall clock has been set back since the manifest was written, so the downtime is
             // unknown.
             start = record.time;
@@ -136,7 +136,7 @@ impl ExpiryClock {
             recorded_deviation: AtomicI64::new(record.deviation),
             shown: AtomicU64::new(0),
         };
-        clock.update_deviation();
+        clock.update_wall_clock_deviation();
         clock
     }
 
@@ -148,9 +148,9 @@ impl ExpiryClock {
     /// Returns the current time, together with the time from which new TTLs are measured.
     pub(crate) fn reading(&self) -> ClockReading {
         if !self.is_set.load(Ordering::Acquire) {
-            return ClockReading { now: UnixMillis(0), beginning: self.free_running_time() };
+            return ClockReading { now: UnixMillis(0), beginning: self.unclamped_now() };
         }
-        let running = self.free_running_time();
+        let running = self.unclamped_now();
         let shown = running.0.min(self.limit());
         let now = UnixMillis(self.latest.fetch_max(shown, Ordering::Relaxed).max(shown));
         ClockReading { now, beginning: now.max(running) }
@@ -159,7 +159,7 @@ impl ExpiryClock {
     /// Returns the time on the expiry clock, ignoring its ceiling and the effect of
     /// [`raise`](ExpiryClock::raise). Until the cluster has agreed on the time, this is the local
     /// machine's estimate.
-    pub fn free_running_time(&self) -> UnixMillis {
+    pub fn unclamped_now(&self) -> UnixMillis {
         let monotonic = self.disk.monotonic().as_millis() as i64;
         UnixMillis(monotonic.saturating_add(self.offset.load(Ordering::Acquire)).max(0) as u64)
     }
@@ -178,7 +178,7 @@ impl ExpiryClock {
 
     /// Returns how many milliseconds the expiry clock is ahead of this machine's wall clock.
     pub fn wall_clock_deviation(&self) -> i64 {
-        self.free_running_time().0 as i64 - self.disk.wall_clock().0 as i64
+        self.unclamped_now().0 as i64 - self.disk.wall_clock().0 as i64
     }
 
     /// Returns the offset in milliseconds that converts wall-clock time to expiry-clock time. It is
@@ -199,7 +199,7 @@ impl ExpiryClock {
 
     /// Recomputes the offset between the expiry clock and the wall clock, in case the wall clock
     /// has been adjusted. This is called periodically.
-    pub(crate) fn update_deviation(&self) {
+    pub(crate) fn update_wall_clock_deviation(&self) {
         let agreed = self.agreed_deviation.load(Ordering::Relaxed);
         let now = if agreed == UNKNOWN { self.wall_clock_deviation() } else { agreed };
         let shown = self.shown_deviation.load(Ordering::Relaxed);
@@ -227,26 +227,26 @@ impl ExpiryClock {
         }
         // Keys that this node reported as expired before it stopped must stay expired, unless its
         // clock was wrong.
-        let running = self.free_running_time().0;
+        let running = self.unclamped_now().0;
         let recorded = self.recorded.load(Ordering::Relaxed);
-        let is_plausible = recorded <= running + LEAD.as_millis() as u64;
+        let is_plausible = recorded <= running + MANIFEST_TIME_LEAD.as_millis() as u64;
         self.latest.store(if is_plausible { recorded } else { running }, Ordering::Relaxed);
         self.is_set.store(true, Ordering::Release);
     }
 
     /// Stops the clock. No keys expire until it is set again.
-    pub fn unset(&self) {
+    pub fn stop(&self) {
         self.is_set.store(false, Ordering::Release);
     }
 
     /// Sets by how many milliseconds the expiry clock is ahead of the wall clocks of the cluster.
-    pub fn set_agreed_deviation(&self, deviation: i64) {
+    pub fn set_cluster_deviation(&self, deviation: i64) {
         self.agreed_deviation.store(deviation, Ordering::Relaxed);
-        self.update_deviation();
+        self.update_wall_clock_deviation();
     }
 
     /// Advances the clock to at least the given timestamp, but not beyond the limit set with
-    /// [`set_hold`](ExpiryClock::set_hold).
+    /// [`set_pause_time`](ExpiryClock::set_pause_time).
     pub fn raise(&self, moment: UnixMillis) {
         self.latest.fetch_max(moment.0.min(self.hold.load(Ordering::Relaxed)), Ordering::Relaxed);
     }
@@ -258,7 +258,7 @@ impl ExpiryClock {
 
     /// Stops the clock when it reaches `hold`, independently of the ceiling. `None` releases the
     /// hold.
-    pub fn set_hold(&self, hold: Option<UnixMillis>) {
+    pub fn set_pause_time(&self, hold: Option<UnixMillis>) {
         self.hold.store(hold.map_or(u64::MAX, |hold| hold.0), Ordering::Relaxed);
     }
 
@@ -269,7 +269,7 @@ impl ExpiryClock {
     // --- Persistence in the manifest ---
 
     /// Remembers that `record` is now stored in the manifest.
-    pub(crate) fn mark_recorded(&self, record: ClockRecord) {
+    pub(crate) fn mark_persisted(&self, record: ClockRecord) {
         self.recorded.store(record.time.0, Ordering::Relaxed);
         self.recorded_deviation.store(record.deviation, Ordering::Relaxed);
     }
@@ -282,7 +282,7 @@ impl ExpiryClock {
 
     /// Returns whether the wall clock has been adjusted since the manifest was written. After a
     /// restart, an unrecorded adjustment would be mistaken for downtime.
-    pub(crate) fn has_new_deviation(&self) -> bool {
+    pub(crate) fn has_unsaved_wall_clock_change(&self) -> bool {
         let recorded = self.recorded_deviation.load(Ordering::Relaxed);
         self.is_set() && self.wall_clock_deviation().abs_diff(recorded) >= WORTH_RECORDING
     }
@@ -309,25 +309,25 @@ impl ExpiryClock {
 
     /// Advances the time to be recorded in the manifest if the clock has nearly caught up with it.
     /// Returns whether the manifest must be saved.
-    pub(crate) fn extend_lead(&self) -> bool {
+    pub(crate) fn advance_manifest_time(&self) -> bool {
         if !self.is_set() {
             return false;
         }
         let now = self.now().0;
-        let lead = LEAD.as_millis() as u64;
+        let lead = MANIFEST_TIME_LEAD.as_millis() as u64;
         // The clock may be paused after an unclean shutdown. Use the free-running time, so that the
         // recorded time is not pushed even further ahead.
-        let running = self.free_running_time().0.min(self.limit());
+        let running = self.unclamped_now().0.min(self.limit());
         let short = self.pledged.load(Ordering::Relaxed) < now.max(running + lead / 2);
         if short {
             self.pledged.store(now.max(running + lead), Ordering::Relaxed);
         }
-        short || self.has_new_deviation()
+        short || self.has_unsaved_wall_clock_change()
     }
 
     /// Stops recording a future time in the manifest, because a clean shutdown can record the exact
     /// time. Returns whether a future time had been set.
-    pub(crate) fn cancel_lead(&self) -> bool {
+    pub(crate) fn reset_manifest_time(&self) -> bool {
         self.pledged.swap(0, Ordering::Relaxed) > 0
     }
 }
@@ -380,10 +380,10 @@ mod tests {
         let wall = disk.wall_clock().0;
         let recorded = |latest| {
             let clock = open(&disk, record(latest));
-            clock.extend_lead();
+            clock.advance_manifest_time();
             clock.state_for_manifest().time.0
         };
-        let lead = LEAD.as_millis() as u64;
+        let lead = MANIFEST_TIME_LEAD.as_millis() as u64;
         assert_eq!(recorded(0), wall + lead);
         assert_eq!(recorded(wall + lead), wall + lead);
     }
@@ -395,9 +395,9 @@ mod tests {
         let clock = open(&disk, record(start));
         for jump in [start + DAY, start - DAY, start] {
             disk.set_wall_clock(UnixMillis(jump));
-            clock.update_deviation();
+            clock.update_wall_clock_deviation();
             let before = clock.now().0;
-            disk.advance(Duration::from_secs(1));
+            disk.advance_clocks(Duration::from_secs(1));
             assert_eq!(clock.now().0, before + 1000);
         }
         assert_eq!(clock.now().0, start + 3000);
@@ -415,7 +415,7 @@ mod tests {
             let clock = open(&disk, last);
             let before = clock.now().0;
             assert!(before >= last.time.0);
-            disk.advance(Duration::from_secs(1));
+            disk.advance_clocks(Duration::from_secs(1));
             assert_eq!(clock.now().0, before + 1000, "it goes on");
             let deadline = UnixMillis(disk.wall_clock().0 + 5000);
             assert_eq!(clock.to_expiry_time(deadline).0, clock.now().0 + 5000);
@@ -443,7 +443,7 @@ mod tests {
         assert_eq!(clock.state_for_manifest(), record(start));
         clock.set(-(DAY as i64));
         assert_eq!(clock.now().0, start);
-        disk.advance(Duration::from_secs(1));
+        disk.advance_clocks(Duration::from_secs(1));
         assert_eq!(clock.now().0, start + 1000);
         clock.set(-500);
         assert_eq!(clock.now().0, start + 1000, "it stands still rather than going back");

@@ -30,10 +30,10 @@
 //!   record of its key remains for it to shadow (see `Segment::born`). An expired `Set` that is not
 //!   in the index counts as a tombstone, because it may shadow an older `Set`.
 //! - Corrupt data is never copied. It is dropped only if that cannot lose anything (see
-//!   `can_discard`). Otherwise, the segment is left unchanged.
+//!   `can_discard_corrupt_range`). Otherwise, the segment is left unchanged.
 //! - A segment is removed only when no record refers to a value in it. A referenced value is copied
 //!   with its newer deadline. The segment is kept if a writer placed a hold on one of its values
-//!   during the rewrite (see `store::deadline`).
+//!   during the rewrite (see `store::write::deadline`).
 //! - Records that were removed by clearing their keyspace are dropped. They shadow nothing, because
 //!   recovery also ignores all older records.
 //! - A segment is not rewritten while a replicated log may read entries from it, or while it
@@ -56,7 +56,7 @@ mod survivors;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use self::choose::{IDLE_TRIGGER, SegmentSurvey};
+use self::choose::{IDLE_STALE_PERCENT_THRESHOLD, SegmentSurvey};
 pub use self::defragment::Defragmenter;
 pub use self::survivors::CompactionWriter;
 use crate::checkpoint::Checkpointer;
@@ -68,9 +68,9 @@ use crate::log::{Segment, Segments};
 use crate::options::{Maintenance, Options};
 use crate::replicated::tables::Replicas;
 use crate::store::contents::StoreContents;
-use crate::store::maintenance_lock::MaintenanceLock;
-use crate::store::signals::Signals;
-use crate::store::syncer::Syncer;
+use crate::store::maintenance::maintenance_lock::MaintenanceLock;
+use crate::store::maintenance::signals::Signals;
+use crate::store::write::syncer::Syncer;
 use crate::throttle::Throttle;
 
 /// Minimum number of stale bytes for which an idle store seals an open segment early.
@@ -156,7 +156,7 @@ impl Compactor {
             self.seal_stale_segments(&mut self.maintenance.lock(), |segment| {
                 let stale = segment.usage().stale;
                 stale >= MIN_STALE_BYTES_TO_SEAL
-                    && stale * 100 >= segment.records_length() * IDLE_TRIGGER
+                    && stale * 100 >= segment.total_record_bytes() * IDLE_STALE_PERCENT_THRESHOLD
             })?;
         }
         let mut survivors = self.maintenance.lock();
@@ -184,7 +184,7 @@ impl Compactor {
         }
         let mut appender = self.log_end.lock();
         if appender.active_segment().is_some_and(|active| is_stale(active)) {
-            appender.retire_active_if_used();
+            appender.retire_segment_if_nonempty();
         }
         drop(appender);
         self.syncer.seal_full_segments()
@@ -199,12 +199,12 @@ impl Compactor {
         let written = self.log_end.lock().appended;
         // First check the records whose index entries were replaced without being read, because
         // most of them turn out to be stale.
-        let _ = blind::verify_all(&self.segments, &self.contents.keyspaces);
+        let _ = blind::verify_all_blind_writes(&self.segments, &self.contents.keyspaces);
         if written == 0 || !self.has_much_stale() {
             return Ok(());
         }
         self.seal_stale_segments(&mut self.maintenance.lock(), |segment| {
-            segment.usage().stale * 2 > segment.records_length()
+            segment.usage().stale * 2 > segment.total_record_bytes()
         })?;
         let mut survivors = self.maintenance.lock();
         let newest = self.segments.all().last().map(|segment| segment.id);
@@ -220,7 +220,7 @@ impl Compactor {
                 break;
             };
             let usage = victim.segment.usage();
-            copied += victim.segment.records_length().saturating_sub(usage.stale).max(1);
+            copied += victim.segment.total_record_bytes().saturating_sub(usage.stale).max(1);
             let before = done.segments;
             survivors.compact(self, &victim, CompactionGoal::Idle, &mut done)?;
             if done.segments == before {
@@ -234,24 +234,24 @@ impl Compactor {
     fn has_much_stale(&self) -> bool {
         let survey = SegmentSurvey::of(&self.segments);
         let stale: u64 = survey.all.iter().map(|segment| survey.reclaimable_bytes(segment)).sum();
-        let live = survey.records_length().saturating_sub(stale);
+        let live = survey.total_record_bytes().saturating_sub(stale);
         stale > (live + live / 2).max(NEGLIGIBLE_STALE_BYTES)
     }
 
     /// Compacts the whole log within the configured I/O budget, and reports its progress.
     pub fn run_full(&self, progress: &mut dyn FnMut(Progress)) -> Result<Compacted> {
-        self.log_end.lock().retire_active_if_used();
+        self.log_end.lock().retire_segment_if_nonempty();
         self.syncer.seal_full_segments()?;
         let first = self.compact_all(progress)?;
         // A second pass can drop the tombstones that were only needed for the segments just
         // removed.
         self.maintenance.lock().seal(&self.segments)?;
         let second = self.compact_all(progress)?;
-        self.free_removed_files();
+        self.reclaim_deleted_files();
         let third = self.compress_all_segments(progress)?;
         let fourth = Defragmenter::run_full(self, progress)?;
         // If this fails for lack of space, the disk reserve is restored later.
-        let _ = self.segments.restore_reserve(0);
+        let _ = self.segments.replenish_disk_reserve(0);
         let passes = [first, second, third, fourth];
         Ok(Compacted {
             segments: passes.iter().map(|pass| pass.segments).sum(),
@@ -275,7 +275,7 @@ impl Compactor {
             else {
                 break;
             };
-            let length = victim.segment.records_length();
+            let length = victim.segment.total_record_bytes();
             state.total = state.done + length;
             progress(state);
             match survivors.compact(self, &victim, CompactionGoal::Full, &mut done) {
@@ -287,7 +287,7 @@ impl Compactor {
             }
             state.done += length;
             drop((survey, victim));
-            if self.is_low_on_disk_space() && !self.await_removed_files() {
+            if self.is_low_on_disk_space() && !self.wait_for_file_reclamation() {
                 // A reader is keeping the removed files alive, so further copies would only fill
                 // the disk.
                 break;
@@ -299,7 +299,7 @@ impl Compactor {
     /// Marks records that have been copied elsewhere as stale, so that compaction can reclaim them.
     /// The caller must hold the maintenance lock.
     fn count_originals_as_stale(&self) {
-        self.segments.all().iter().for_each(|segment| segment.count_copied_as_stale());
+        self.segments.all().iter().for_each(|segment| segment.mark_copied_bytes_stale());
     }
 
     /// Writes a checkpoint if one becomes due during a long compaction. Postponing it would let the
@@ -320,10 +320,10 @@ impl Compactor {
                 CompactionGoal::Gather | CompactionGoal::Shrink => {
                     self.checkpointer.write_throttled(survivors, self.throttle(effort))
                 }
-                _ => self.checkpointer.write_during_maintenance(survivors),
+                _ => self.checkpointer.write_with_lock_held(survivors),
             })?;
         }
-        blind::verify_if_due(&self.segments, &self.contents.keyspaces);
+        blind::verify_blind_writes_if_due(&self.segments, &self.contents.keyspaces);
         Ok(())
     }
 
@@ -331,7 +331,7 @@ impl Compactor {
     /// has little to do, and yields less as stale data accumulates.
     fn throttle(&self, effort: CompactionGoal) -> Throttle<'_> {
         let survey = SegmentSurvey::of(&self.segments);
-        let total = survey.records_length();
+        let total = survey.total_record_bytes();
         let stale: u64 = survey.all.iter().map(|segment| segment.usage().stale).sum();
         let is_urgent = stale * 2 > total && total > 4 * self.segments.typical_segment_size();
         let is_urgent =
@@ -350,7 +350,7 @@ impl Compactor {
     pub fn is_low_on_disk_space(&self) -> bool {
         // A replicated store starts reclaiming space at a lower level of disk fullness, because
         // Raft leaders already reject writes at `DiskFullness::Tight`.
-        let is_early = self.saves_space() && self.replicas.in_use();
+        let is_early = self.saves_space() && self.replicas.is_in_use();
         self.segments.reserve.refresh_fullness()
             >= if is_early { DiskFullness::Nearly } else { DiskFullness::Tight }
     }

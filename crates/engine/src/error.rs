@@ -419,7 +419,7 @@ impl Error {
 
     /// Returns whether access to a file was denied, because of missing permissions or a read-only
     /// file system.
-    pub fn is_access_refused(&self) -> bool {
+    pub fn is_access_denied(&self) -> bool {
         matches!(self, Error::Io { source, .. } if matches!(
             source.kind(),
             io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem

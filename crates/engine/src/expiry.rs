@@ -22,11 +22,11 @@ use crate::keyspaces::{KeyspaceState, blind};
 use crate::log::Segments;
 use crate::log::commit::Change;
 use crate::reclaim::{Guard, pin};
+use crate::store::changes::meter::MeterReporter;
 use crate::store::contents::StoreContents;
-use crate::store::meter::MeterReporter;
 
 #[cfg(feature = "server")]
-pub use soon::ExpiryRemoval;
+pub use soon::ExpiredKeyRemovalMode;
 pub use soon::{ExpiringKey, ExpirySchedule};
 #[cfg(feature = "server")]
 pub use watcher::DeadlineWatcher;
@@ -99,7 +99,7 @@ impl ExpirySweep {
             // The keyspace may have been dropped since the last round.
             let next = keyspaces.partition_point(|keyspace| keyspace.number < self.keyspace);
             let Some(keyspace) = keyspaces.get(next) else {
-                expirer.watching.end_pass(self.began_in);
+                expirer.watching.notify_sweep_finished(self.began_in);
                 let began_in = expirer.watching.period();
                 *self = ExpirySweep { pass: Pass::Later, began_in, ..ExpirySweep::default() };
                 return;
@@ -153,11 +153,12 @@ impl Expirer {
     }
 
     /// Removes the scheduled keys whose deadlines have passed.
-    pub fn remove_due(&self) {
+    pub fn remove_due_keys(&self) {
         if self.soon.is_paused() {
             return;
         }
-        let due = self.soon.take_due(self.contents.segments.clock.now(), MAX_REMOVALS_PER_STEP);
+        let due =
+            self.soon.take_due_keys(self.contents.segments.clock.now(), MAX_REMOVALS_PER_STEP);
         let guard = pin();
         for key in due {
             let (ExpiringKey::Hashed { keyspace, .. } | ExpiringKey::Ordered { keyspace, .. }) =
@@ -182,7 +183,7 @@ impl Expirer {
     /// Removes all expired keys from the index, and returns how many there were.
     pub fn sweep_all(&self) -> u64 {
         // Ignore corruption here, because it is reported when the affected key is read.
-        let _ = blind::verify_all(&self.contents.segments, &self.contents.keyspaces);
+        let _ = blind::verify_all_blind_writes(&self.contents.segments, &self.contents.keyspaces);
         if !has_expiring_records(&self.contents.segments) {
             return 0;
         }
@@ -198,7 +199,7 @@ impl Expirer {
             removed
         };
         let removed = keyspaces.iter().map(sweep).sum();
-        self.watching.end_pass(began_in);
+        self.watching.notify_sweep_finished(began_in);
         removed
     }
 
@@ -249,7 +250,7 @@ impl Expirer {
         });
         let Ok((length, Some(expires_at), expired)) = read else { return Visited::Lasting };
         let Some(key) = expired else { return Visited::Expires(expires_at) };
-        if !MeterReporter(&self.contents).remove_expired(
+        if !MeterReporter(&self.contents).remove_expired_key(
             keyspace,
             (self.contents.hash(&key), &key),
             location,
@@ -257,8 +258,8 @@ impl Expirer {
         ) {
             return Visited::Lasting;
         }
-        segment.add_stale(length);
-        self.contents.count_value_stale(guard, location);
+        segment.add_stale_bytes(length);
+        self.contents.mark_value_stale(guard, location);
         self.removed.fetch_add(1, Ordering::Relaxed);
         Visited::Removed
     }
@@ -305,7 +306,7 @@ enum Visited {
 /// Saves the expiry clock in the manifest, so that expired keys stay expired even if the process is
 /// killed and the wall clock is set back.
 pub fn persist_clock(segments: &Segments) {
-    if has_expiring_records(segments) && segments.clock.extend_lead() {
+    if has_expiring_records(segments) && segments.clock.advance_manifest_time() {
         // If the disk is full, the next round retries. Any other failure fences the store, which
         // the next write reports.
         let _ = segments.save_manifest();
@@ -347,7 +348,7 @@ mod tests {
         let disk = SimDisk::new();
         let store = open(&disk, Maintenance::Background);
         fill(&store, UnixMillis(store.now().0 + 300));
-        disk.advance(Duration::from_millis(400));
+        disk.advance_clocks(Duration::from_millis(400));
         eventually("the keys are removed", || store.len() == 1);
     }
 
@@ -357,12 +358,12 @@ mod tests {
         let store = open(&disk, Maintenance::Manual);
         let ordered = store.keyspace("ordered", Keyspace::ordered()).unwrap();
         // The first call enables the tracking of near deadlines.
-        store.core().expirer.remove_due();
+        store.core().expirer.remove_due_keys();
         for keyspace in [&*store, &ordered] {
             fill(keyspace, UnixMillis(store.now().0 + 300));
             assert_eq!(keyspace.len(), 1001);
-            disk.advance(Duration::from_millis(400));
-            store.core().expirer.remove_due();
+            disk.advance_clocks(Duration::from_millis(400));
+            store.core().expirer.remove_due_keys();
             assert_eq!(keyspace.len(), 1);
         }
     }

@@ -36,19 +36,19 @@ impl WriteFence {
     ///
     /// # Errors
     /// Returns [`Error::Fenced`] if an earlier sync has failed.
-    pub fn check_syncs(&self) -> Result<()> {
+    pub fn check_syncs_allowed(&self) -> Result<()> {
         if self.has_lost_pages.load(Ordering::Acquire) { self.check() } else { Ok(()) }
     }
 
     /// Rejects all further writes and syncs because a sync has failed.
-    pub fn raise_after_failed_sync(&self, cause: &Error) {
+    pub fn reject_writes_and_syncs(&self, cause: &Error) {
         self.raise(cause);
         self.has_lost_pages.store(true, Ordering::Release);
     }
 
     /// Rejects all further writes because this thread panicked, possibly in the middle of an
     /// update.
-    pub fn raise_after_panic(&self) {
+    pub fn reject_writes_after_panic(&self) {
         let thread = std::thread::current();
         let name = thread.name().unwrap_or("without a name").to_owned();
         let _ = self.refusal.set(Error::Fenced { cause: format!("thread {name} panicked") });

@@ -97,7 +97,7 @@ pub fn manifest_file(bytes: &[u8]) {
 /// Mutates the checkpoint, recomputes its checksums, and opens the store.
 pub fn checkpoint_file(bytes: &[u8]) {
     let disk = sample();
-    let path = names().checkpoint();
+    let path = names().checkpoint_path();
     let mut contents = disk.contents(&path);
     change_each(&mut contents, bytes);
     correct_checksums(&mut contents);
@@ -154,7 +154,7 @@ fn names() -> StorePaths {
 }
 
 fn options(disk: &SimDisk) -> Options {
-    Options::tiny().durability(Durability::Os).disk(Arc::new(disk.clone()))
+    Options::tiny_for_tests().durability(Durability::Os).disk(Arc::new(disk.clone()))
 }
 
 /// Returns a crash image of a store that contains every kind of record and file.

@@ -189,7 +189,7 @@ impl Location {
 
     /// Returns the location with the same offset in another segment slot, or `None` if no record
     /// can start at that offset.
-    pub fn in_slot(self, slot: SegmentSlot) -> Option<Location> {
+    pub fn with_slot(self, slot: SegmentSlot) -> Option<Location> {
         (self.offset() >= 2 * ALIGNMENT).then(|| Location::new(slot, self.offset()))
     }
 

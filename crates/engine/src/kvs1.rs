@@ -30,12 +30,12 @@ use crate::error::{Error, Result};
 use crate::ids::SegmentId;
 use crate::manifest::{Manifest, StoreOrigin};
 use crate::names::{self, StorePaths};
-use crate::recovery::{belongs_to_store, first_bytes, is_segment};
+use crate::recovery::{belongs_to_store, is_segment, read_file_prefix};
 use command::{MalformedLine, parse};
 use lines::{LineEnding, LineReader};
 
 pub use command::{Command, parse_line};
-pub(crate) use convert::{archive_originals, convert};
+pub(crate) use convert::{archive_original_logs, convert};
 
 /// Bytes read to decide whether a file is a KVS1 log.
 const HEAD: usize = 4 << 10;
@@ -128,7 +128,7 @@ fn refuse_unwritten_segments(
         let Some(number) = names.number(name) else { continue };
         let path = names.folder().join(name);
         if path != names.segment(SegmentId(number))
-            || first_bytes(disk, &path, HEAD)?.iter().any(|byte| *byte != 0)
+            || read_file_prefix(disk, &path, HEAD)?.iter().any(|byte| *byte != 0)
         {
             return Ok(());
         }
@@ -173,7 +173,7 @@ fn has_segments(disk: &dyn Disk, names: &StorePaths, files: &[String]) -> Result
 }
 
 fn is_kvs1(disk: &dyn Disk, path: &Path) -> Result<bool> {
-    let head = first_bytes(disk, path, HEAD)?;
+    let head = read_file_prefix(disk, path, HEAD)?;
     let first = head.iter().find(|byte| !byte.is_ascii_whitespace());
     Ok(!head.starts_with(&names::SEGMENT_MAGIC) && first.is_none_or(|byte| *byte == b'{'))
 }

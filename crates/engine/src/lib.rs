@@ -92,61 +92,67 @@ pub use ids::{KeyspaceNumber, Sequence, UnixMillis, ValueTag};
 pub use key::{FromKey, ToKey};
 pub use keyspaces::catalog::KeyspaceKind;
 pub use keyspaces::types::KeyspaceTypes;
-pub use log::{Effect, Operation};
+pub use log::{Operation, WriteEffect};
 pub use options::{Compression, Create, Durability, Maintenance, Options, StoreAccess};
-pub use store::backup::{BackupReport, restore};
-pub use store::batch::{BatchKeyspace, WriteBatch};
 pub use store::changes::{Change, ChangeKind, Changes};
-#[cfg(feature = "lz4")]
-pub use store::compressed::Compressed;
-pub use store::conditional::{Expected, SetOptions, SetOutcome};
-pub use store::export::Export;
-pub use store::iterate::{Iter, Keys};
-pub use store::keyspace_list::KeyspaceInfo;
+pub use store::integrity::verify::{VerifyReport, verify_directory};
+pub use store::keyspace::keyspace_list::KeyspaceInfo;
+pub use store::maintenance::backup::{BackupReport, restore};
 pub use store::ordered::{KeyRange, Range};
-pub use store::pinned::PinnedValue;
-pub use store::reader::{EntryRef, Reader};
+pub use store::read::export::Export;
+pub use store::read::iterate::{Iter, Keys};
+pub use store::read::pinned::PinnedValue;
+pub use store::read::reader::{EntryRef, Reader};
 pub use store::snapshot::Snapshot;
 pub use store::stats::Stats;
-pub use store::submit::PendingWrite;
 pub use store::transaction::{Transaction, TransactionEntries};
+#[cfg(feature = "lz4")]
+pub use store::typed::compressed::Compressed;
 pub use store::typed::{StoredValue, TypedKeyspace};
-pub use store::verify::{VerifyReport, verify_directory};
+pub use store::write::batch::{BatchKeyspace, WriteBatch};
+pub use store::write::conditional::{Expected, SetOptions, SetOutcome};
+pub use store::write::submit::PendingWrite;
 pub use store::{Entry, Keyspace, KvStore};
 
 /// Items that only servers and command-line tools need. They are not part of the stable API.
 #[cfg(feature = "server")]
 mod for_servers {
     pub use crate::clock::ExpiryClock;
-    pub use crate::expiry::{DeadlineWatcher, ExpiryRemoval};
+    pub use crate::expiry::{DeadlineWatcher, ExpiredKeyRemovalMode};
     pub use crate::ids::{EntryId, EntryIndex, Position, SegmentId, ShardId, Term};
     pub use crate::log::commit::group_commit_delay;
-    pub use crate::log::misses::{CacheMisses, DiskWait, with_max_record_length};
-    pub use crate::log::reserve::{DiskFullness, Room, SpaceClaim};
+    pub use crate::log::misses::{CacheMisses, DiskWaitPolicy, with_max_record_length};
+    pub use crate::log::reserve::{AvailableSpace, DiskFullness, SpaceClaim};
     pub use crate::log::sections::SectionOf;
     pub use crate::log::segment::ValuePart;
     pub use crate::names::{SEGMENTS, UNFINISHED_COPY, is_store_folder};
     pub use crate::options::Timekeeper;
     pub use crate::recovery::RecoveryReport;
     pub use crate::replicated::{
-        LoggedEntry, LoggedPayload, NewEntry, Payload, PriorReplicaState, ReplicatedLog,
-        ReplicatedState, ResetWrites, check_effects,
+        LogResetWrites, LoggedEntry, LoggedPayload, NewEntry, Payload, PriorReplicaState,
+        ReplicatedLog, ReplicatedState, check_batch_fits_entry,
     };
-    pub use crate::store::bookmark::Bookmark;
-    pub use crate::store::corrupt_keys::{CandidateKeyFilter, CorruptionDiagnosis, UnreadableKey};
-    pub use crate::store::flipped_bit::FlippedBit;
+    pub use crate::store::changes::bookmark::Bookmark;
+    pub use crate::store::changes::meter::{MeteredRecord, RecordMeter, RecordWeight};
+    pub use crate::store::changes::watcher::Watcher;
     pub use crate::store::for_servers::{DiskSpaceStats, MARKS};
-    pub use crate::store::inspect::{LogOperation, LogRecord, PositionInBatch, read_log};
-    pub use crate::store::log_walk::{CurrentRecord, LogPosition, WalkFilter, WalkStep};
-    pub use crate::store::meter::{MeteredRecord, RecordMeter, RecordWeight};
-    pub use crate::store::ordered::{End as RangeEnd, IndexedRecord, OrderedView, RecordsReader};
-    pub use crate::store::quarantine::QuarantineOutcome;
-    pub use crate::store::scan::{ScanOutcome, ScanPosition};
-    pub use crate::store::scrub::{CorruptContent, RepairOutcome, Scrub, ScrubFinding};
-    pub use crate::store::shard_scan::{ScanStatus, ShardScan};
+    pub use crate::store::integrity::corrupt_keys::{
+        CandidateKeyFilter, CorruptionDiagnosis, UnreadableKey,
+    };
+    pub use crate::store::integrity::flipped_bit::FlippedBit;
+    pub use crate::store::integrity::inspect::{
+        LogOperation, LogRecord, PositionInBatch, read_log,
+    };
+    pub use crate::store::integrity::quarantine::QuarantineOutcome;
+    pub use crate::store::integrity::scrub::{CorruptContent, RepairOutcome, Scrub, ScrubFinding};
+    pub use crate::store::ordered::{
+        End as RangeEnd, IndexedRecord, OrderedView, RecordBatchReader,
+    };
+    pub use crate::store::read::log_walk::{CurrentRecord, LogPosition, WalkFilter, WalkStep};
+    pub use crate::store::read::scan::{ScanOutcome, ScanPosition};
+    pub use crate::store::read::shard_scan::{ScanStatus, ShardScan};
     pub use crate::store::snapshot::scan::SnapshotScan;
-    pub use crate::store::two_step::AppendedBatch;
-    pub use crate::store::watcher::Watcher;
+    pub use crate::store::write::two_step::AppendedBatch;
 }
 
 #[cfg(feature = "ordered-index")]

@@ -233,12 +233,12 @@ impl Manifest {
     /// Returns [`Error::Io`] on failure, in which case either the old or the new manifest may be on
     /// disk.
     pub fn save(&self, disk: &dyn Disk, names: &StorePaths) -> Result<()> {
-        self.try_to_save(disk, names).map_err(UpdateFailure::error)
+        self.try_save(disk, names).map_err(UpdateFailure::error)
     }
 
     /// Saves the manifest like [`save`](Manifest::save), but also reports whether a failure may
     /// have changed the file.
-    pub(crate) fn try_to_save(
+    pub(crate) fn try_save(
         &self,
         disk: &dyn Disk,
         names: &StorePaths,

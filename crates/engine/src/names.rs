@@ -120,21 +120,21 @@ impl StorePaths {
         self.folder.join(format!("{:010}{}", id.0, self.layout.suffix()))
     }
 
-    pub fn section_index(&self, id: SegmentId) -> PathBuf {
+    pub fn section_index_path(&self, id: SegmentId) -> PathBuf {
         self.folder.join(format!("{:010}{SECTION_INDEX_SUFFIX}", id.0))
     }
 
     /// Parses the segment ID from the file name of a section index.
     pub fn parse_section_index_name(&self, name: &str) -> Option<SegmentId> {
         let id = SegmentId(name.strip_suffix(SECTION_INDEX_SUFFIX)?.parse().ok()?);
-        self.section_index(id).ends_with(name).then_some(id)
+        self.section_index_path(id).ends_with(name).then_some(id)
     }
 
     pub fn manifest(&self) -> PathBuf {
         self.folder.join(MANIFEST)
     }
 
-    pub fn checkpoint(&self) -> PathBuf {
+    pub fn checkpoint_path(&self) -> PathBuf {
         self.folder.join(CHECKPOINT)
     }
 
@@ -185,7 +185,7 @@ pub fn temporary_path_for(path: &Path) -> PathBuf {
 }
 
 /// Returns whether a complete or partial copy of a store may contain a file with this name.
-pub fn may_belong_to_copy(name: &str) -> bool {
+pub fn is_store_copy_file_name(name: &str) -> bool {
     matches!(name, MANIFEST | CHECKPOINT)
         || Layout::Segments.number(name).is_some()
         || Layout::Segments.is_temporary(name)
@@ -215,8 +215,8 @@ mod tests {
             assert_eq!((names.number(name), names.number(other)), (Some(12), None));
             let of_temporary = |name: &str| names.is_temporary(&format!("{name}.tmp"));
             assert!(of_temporary(name) && of_temporary("manifest") && !of_temporary(other));
-            assert!(!may_belong_to_copy("notes.seg"));
-            assert_eq!(may_belong_to_copy(name), layout == Layout::Segments);
+            assert!(!is_store_copy_file_name("notes.seg"));
+            assert_eq!(is_store_copy_file_name(name), layout == Layout::Segments);
             assert!(is_store_folder(names.folder()) && !is_store_folder(&path));
         }
     }

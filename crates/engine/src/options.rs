@@ -89,7 +89,7 @@ pub struct Options {
     pub(crate) max_value_length: usize,
     pub(crate) create: Create,
     pub(crate) access: StoreAccess,
-    pub(crate) writers: Writers,
+    pub(crate) writers: ConcurrentWriters,
     pub(crate) lock_timeout: Duration,
     pub(crate) timekeeper: Timekeeper,
     pub(crate) snapshot_time: Duration,
@@ -127,7 +127,7 @@ pub enum StoreAccess {
 
 /// Whether another process may write to the store while this process reads it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Writers {
+pub(crate) enum ConcurrentWriters {
     Excluded,
     Allowed,
 }
@@ -147,7 +147,7 @@ impl Default for Options {
             max_value_length: MAX_VALUE_LENGTH,
             create: Create::IfMissing,
             access: StoreAccess::ReadWrite,
-            writers: Writers::Excluded,
+            writers: ConcurrentWriters::Excluded,
             lock_timeout: Duration::ZERO,
             timekeeper: Timekeeper::Machine,
             snapshot_time: Duration::from_secs(3600),
@@ -164,7 +164,7 @@ impl Default for Options {
 impl Options {
     /// Returns options with tiny segments and no background threads, for tests that need to reach
     /// edge cases.
-    pub fn tiny() -> Options {
+    pub fn tiny_for_tests() -> Options {
         Options {
             segment_size: MIN_SEGMENT_SIZE,
             checkpoint_interval: 16 << 10,
@@ -175,7 +175,7 @@ impl Options {
 
     /// Makes a newly created store use only 16 distinct key hashes, in order to test collisions.
     #[cfg(feature = "simulation")]
-    pub fn colliding_hashes(mut self) -> Options {
+    pub fn with_colliding_hashes(mut self) -> Options {
         self.hash_seed = Some(HashSeed::COLLIDING);
         self
     }
@@ -203,7 +203,7 @@ impl Options {
     /// Sets whether the store may be modified. Default: [`StoreAccess::ReadWrite`]. A read-only
     /// store is never created or compacted, regardless of the other options.
     pub fn access(mut self, access: StoreAccess) -> Options {
-        (self.access, self.writers) = (access, Writers::Excluded);
+        (self.access, self.writers) = (access, ConcurrentWriters::Excluded);
         self
     }
 
@@ -226,7 +226,7 @@ impl Options {
     /// # Ok::<(), aryavarth::Error>(())
     /// ```
     pub fn snapshot(mut self) -> Options {
-        (self.access, self.writers) = (StoreAccess::ReadOnly, Writers::Allowed);
+        (self.access, self.writers) = (StoreAccess::ReadOnly, ConcurrentWriters::Allowed);
         self
     }
 
@@ -295,7 +295,7 @@ impl Options {
     /// Limits the combined read and write throughput of background compaction, in bytes per second.
     /// The default is 128 MiB, the minimum is 64 KiB, and `u64::MAX` removes the limit. The limit
     /// is lifted while more than half of the log is stale, and before writers would be
-    /// [slowed](crate::KvStore::slows_writers).
+    /// [slowed](crate::KvStore::is_throttling_writes).
     pub fn compaction_budget(mut self, bytes_a_second: u64) -> Options {
         self.compaction_budget = bytes_a_second;
         self
@@ -356,7 +356,7 @@ impl Options {
     }
 
     /// Overrides the options that do not apply if the store is read-only.
-    pub(crate) fn adjusted_to_access(self) -> Options {
+    pub(crate) fn with_read_only_overrides(self) -> Options {
         match self.access {
             StoreAccess::ReadWrite => self,
             // With `Durability::Always`, closing the store does not attempt a final sync.

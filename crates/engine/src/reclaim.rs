@@ -22,7 +22,7 @@
 //! * The borrow returned by [`Published::load`] outlives neither the pin nor the [`Published`].
 
 #[cfg(not(all(test, loom)))]
-pub use epoch::{Guard, Published, collect, defer, is_pinned, pin, wait_for_readers};
+pub use epoch::{Guard, RcuCell, collect, defer, is_pinned, pin, wait_for_readers};
 #[cfg(all(test, loom))]
 pub use kept::{Guard, Published, collect, defer, is_pinned, pin, wait_for_readers};
 
@@ -34,7 +34,7 @@ pub fn wait_for_slow_readers() -> bool {
     !is_pinned() && (0..WAITS).any(|_| wait_for_readers())
 }
 
-impl<T: Send + Sync + 'static> std::fmt::Debug for Published<T> {
+impl<T: Send + Sync + 'static> std::fmt::Debug for RcuCell<T> {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str("Published")
     }
@@ -69,7 +69,7 @@ mod epoch {
 
         /// Temporarily unpins the thread while `work` runs, which allows previously loaded values
         /// to be freed. The thread stays pinned if it holds another guard.
-        pub fn unpinned<R>(&mut self, work: impl FnOnce() -> R) -> R {
+        pub fn run_unpinned<R>(&mut self, work: impl FnOnce() -> R) -> R {
             self.0.repin_after(work)
         }
 
@@ -128,15 +128,15 @@ mod epoch {
     }
 
     /// A nullable atomic pointer to an owned value, which can be read without locking.
-    pub struct Published<T: Send + Sync + 'static>(Atomic<T>);
+    pub struct RcuCell<T: Send + Sync + 'static>(Atomic<T>);
 
-    impl<T: Send + Sync + 'static> Published<T> {
-        pub fn empty() -> Published<T> {
-            Published(Atomic::null())
+    impl<T: Send + Sync + 'static> RcuCell<T> {
+        pub fn empty() -> RcuCell<T> {
+            RcuCell(Atomic::null())
         }
 
-        pub fn new(value: T) -> Published<T> {
-            Published(Atomic::new(value))
+        pub fn new(value: T) -> RcuCell<T> {
+            RcuCell(Atomic::new(value))
         }
 
         #[inline]
@@ -167,7 +167,7 @@ mod epoch {
         /// Clears the pointer without flushing deferred work. The old value is freed once its
         /// readers have unpinned and this thread has retired more values. This is cheaper than
         /// [`replace`](Published::replace) for small, frequently replaced values.
-        pub fn withdraw(&self, guard: &Guard) {
+        pub fn clear(&self, guard: &Guard) {
             let old = self.0.swap(Shared::null(), Ordering::AcqRel, &guard.0);
             if !old.is_null() {
                 // SAFETY: this swap alone unlinked `old`, so no later load can observe it and it is
@@ -178,7 +178,7 @@ mod epoch {
         }
     }
 
-    impl<T: Send + Sync + 'static> Drop for Published<T> {
+    impl<T: Send + Sync + 'static> Drop for RcuCell<T> {
         fn drop(&mut self) {
             let last = mem::replace(&mut self.0, Atomic::null());
             // SAFETY: every reference returned by `load` borrows `self`, which is now borrowed
@@ -327,7 +327,7 @@ mod tests {
 
     #[test]
     fn load_returns_the_latest_value() {
-        let place = Published::empty();
+        let place = RcuCell::empty();
         assert!(place.load(&pin()).is_none());
         place.replace(Some(1), &pin());
         assert_eq!(place.load(&pin()), Some(&1));
@@ -335,13 +335,13 @@ mod tests {
         assert_eq!(place.load(&pin()), Some(&2));
         place.replace(None, &pin());
         assert!(place.load(&pin()).is_none());
-        assert_eq!(Published::new(3).load(&pin()), Some(&3));
+        assert_eq!(RcuCell::new(3).load(&pin()), Some(&3));
     }
 
     #[test]
     fn every_value_is_dropped_exactly_once() {
         let drops = Arc::new(AtomicUsize::new(0));
-        let place = Published::new(Probe::new(&drops));
+        let place = RcuCell::new(Probe::new(&drops));
         for _ in 0..1_000 {
             place.replace(Some(Probe::new(&drops)), &pin());
         }
@@ -354,7 +354,7 @@ mod tests {
     #[test]
     fn a_replaced_value_outlives_existing_guards() {
         let drops = Arc::new(AtomicUsize::new(0));
-        let place = Published::new(Probe::new(&drops));
+        let place = RcuCell::new(Probe::new(&drops));
         let guard = pin();
         let old = place.load(&guard).expect("it was put in");
         thread::scope(|scope| {
@@ -403,7 +403,7 @@ mod tests {
             thread::Builder::new().stack_size(256 << 10).spawn(move || {
                 for _ in 0..ACTIONS {
                     let ran = Arc::clone(&ran);
-                    let place = Published::new(1);
+                    let place = RcuCell::new(1);
                     defer(&pin(), move || {
                         place.replace(None, &pin());
                         ran.fetch_add(1, Ordering::SeqCst);

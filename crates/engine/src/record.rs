@@ -128,7 +128,7 @@ impl ValuePointer {
         }
     }
 
-    pub fn is_at(&self, segment: SegmentId, offset: u64) -> bool {
+    pub fn points_to(&self, segment: SegmentId, offset: u64) -> bool {
         (self.segment, self.offset) == (segment, offset)
     }
 }
@@ -462,9 +462,9 @@ impl Header {
 
     /// Interprets a partial record like [`view`](Header::view). `bytes` may end partway through the
     /// value, which must be uncompressed.
-    pub fn view_partial<'a>(&self, bytes: &'a [u8]) -> Record<'a> {
+    pub fn view_partial_record<'a>(&self, bytes: &'a [u8]) -> Record<'a> {
         let stored_length = (bytes.len() - self.key_range().end) as u32;
-        Header { stored_length, ..*self }.view(bytes).without_decompression()
+        Header { stored_length, ..*self }.view(bytes).into_raw_record()
     }
 
     /// Tries to repair a corrupt record by substituting the given key and stored value. Returns the
@@ -522,7 +522,7 @@ pub fn decode(
     offset: u64,
 ) -> Result<(Header, Record<'_>), RecordDecodeError> {
     let header = Header::decode(bytes)?;
-    let record = header.check(bytes, salt, offset)?.without_decompression();
+    let record = header.check(bytes, salt, offset)?.into_raw_record();
     Ok((header, record))
 }
 

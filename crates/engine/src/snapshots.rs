@@ -128,7 +128,7 @@ impl Snapshots {
     }
 
     /// Returns whether any snapshot is still active.
-    pub fn any_active(&self) -> bool {
+    pub fn has_active_snapshots(&self) -> bool {
         let newest = self.state().begun.last_key_value().map(|(number, _)| *number);
         newest.is_some_and(|newest| !self.limits.is_invalidated(newest))
     }
@@ -149,7 +149,7 @@ impl Snapshots {
 
     /// Invalidates snapshots that exceed the space or time limit, and returns the segments that no
     /// snapshot needs any more.
-    pub fn take_unneeded(&self, now: Duration) -> Vec<Arc<Segment>> {
+    pub fn take_releasable_segments(&self, now: Duration) -> Vec<Arc<Segment>> {
         let mut state = self.state();
         let State { begun, kept } = &mut *state;
         begun.retain(|number, _| !self.limits.is_invalidated(*number));

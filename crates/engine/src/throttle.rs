@@ -6,7 +6,7 @@ use crate::disk::CpuThrottle;
 use crate::expiry;
 use crate::log::Segments;
 use crate::options::Maintenance;
-use crate::store::signals::Signals;
+use crate::store::maintenance::signals::Signals;
 
 /// Number of bytes of background work between checks of the clock.
 const CHECK_INTERVAL_BYTES: u64 = 256 << 10;
@@ -94,7 +94,7 @@ impl<'a> Throttle<'a> {
             // run for longer than that, so refresh the clock here.
             expiry::persist_clock(self.segments);
         }
-        if self.segments.credit.is_urgent() {
+        if self.segments.credit.is_compaction_urgent() {
             // Reset the throttle's counters. Otherwise it would later sleep to make up for the
             // urgent work that ran unthrottled.
             (self.started, self.spent, self.yielding) = (self.segments.disk.monotonic(), 0, 0.0);
@@ -118,7 +118,7 @@ impl<'a> Throttle<'a> {
     fn sleep(&self, mut left: Duration) {
         while left > Duration::ZERO
             && !self.signals.is_stopping()
-            && !self.segments.credit.is_urgent()
+            && !self.segments.credit.is_compaction_urgent()
         {
             let nap = left.min(SLEEP_SLICE);
             std::thread::sleep(nap);

@@ -13,11 +13,11 @@
 //! | `@script` | a script that runs its arguments as a command |
 
 use crate::client::{Client, CommandArgs, split_args};
-use crate::failure::{Result, fault};
+use crate::failure::{Result, fail_with};
 
 /// Expands a script line into commands. `model` is the port of the server used to create `DUMP`
 /// payloads.
-pub fn expand(line: &str, model: u16) -> Result<Vec<CommandArgs>> {
+pub fn expand_script_line(line: &str, model: u16) -> Result<Vec<CommandArgs>> {
     let command = |text: &str| {
         let expanded = text.split_whitespace().map(|word| expand_word(word, model));
         Ok(expanded.collect::<Result<Vec<CommandArgs>>>()?.concat())
@@ -34,7 +34,7 @@ fn expand_word(word: &str, model: u16) -> Result<CommandArgs> {
     Ok(match parts[..] {
         ["empty"] => vec![Vec::new()],
         ["bytes", _] => vec![bytes(number(1), 0)],
-        ["document", _] => vec![document(number(1)).into()],
+        ["document", _] => vec![generate_document(number(1)).into()],
         ["members", _, _] => range.map(name).collect(),
         ["numbers", _, _] => range.map(|at| at.to_string().into()).collect(),
         ["pairs", _, _, _] => range.flat_map(|at| [name(at), bytes(number(3), at)]).collect(),
@@ -46,11 +46,11 @@ fn expand_word(word: &str, model: u16) -> Result<CommandArgs> {
             vec![format!("#!lua name={name}\n{function}").into()]
         }
         ["script"] => vec![b"return redis.pcall(unpack(ARGV))".to_vec()],
-        _ => return fault(format!("unknown word in the script: {word}")),
+        _ => return fail_with(format!("unknown word in the script: {word}")),
     })
 }
 
-pub fn document(count: usize) -> String {
+pub fn generate_document(count: usize) -> String {
     let members: Vec<_> = (0..count).map(|at| format!("\"m{at}\":{at}")).collect();
     let members = members.join(",");
     let items = "1,0.5,".repeat(count / 2);
@@ -70,7 +70,7 @@ fn dump(command: &str, count: &str, model: u16) -> Result<Vec<u8>> {
         "ZADD" => format!("@scored:0:{count}"),
         _ => format!("@members:0:{count}"),
     };
-    let mut commands = expand(&format!("{command} scratch {elements}"), model)?;
+    let mut commands = expand_script_line(&format!("{command} scratch {elements}"), model)?;
     commands.extend([split_args("DUMP scratch"), split_args("DEL scratch")]);
-    Ok(Client::connect(model)?.pipeline_ok(&commands)?[1].bytes().unwrap_or_default().to_vec())
+    Ok(Client::connect(model)?.pipeline_checked(&commands)?[1].bytes().unwrap_or_default().to_vec())
 }

@@ -8,7 +8,7 @@ use aryavarth_client::{Connection, Info, connect_tcp};
 use aryavarth_resp::{Command, Value};
 use aryavarth_testkit::TIMEOUT;
 
-use crate::failure::{Failure, Result, fault};
+use crate::failure::{Failure, Result, fail_with};
 
 pub type CommandArgs = Vec<Vec<u8>>;
 
@@ -45,7 +45,7 @@ impl Client {
         }
         let mut bytes = Vec::new();
         for words in commands {
-            words.iter().collect::<Command>().pack_into(&mut bytes);
+            words.iter().collect::<Command>().encode_into(&mut bytes);
         }
         let mut stream = self.0.get_ref().try_clone()?;
         let replies = thread::scope(|scope| {
@@ -68,9 +68,9 @@ impl Client {
     }
 
     /// Sends one command and returns its reply, even if that is a transient error.
-    pub fn exchange(&mut self, command: &CommandArgs) -> Result<Value> {
+    pub fn send_without_retry(&mut self, command: &CommandArgs) -> Result<Value> {
         let mut bytes = Vec::new();
-        command.iter().collect::<Command>().pack_into(&mut bytes);
+        command.iter().collect::<Command>().encode_into(&mut bytes);
         self.0.get_ref().write_all(&bytes)?;
         Ok(self.0.receive()?)
     }
@@ -82,12 +82,12 @@ impl Client {
     }
 
     /// Pipelines `commands` and treats any error reply as a test failure.
-    pub fn pipeline_ok(&mut self, commands: &[CommandArgs]) -> Result<Vec<Value>> {
+    pub fn pipeline_checked(&mut self, commands: &[CommandArgs]) -> Result<Vec<Value>> {
         let replies = self.pipeline(commands)?;
         for (command, reply) in commands.iter().zip(&replies) {
             if let Value::Error(error) = reply {
                 let shown = command.iter().take(4).map(|word| printable(word));
-                return fault(format!("{}: {error}", shown.collect::<Vec<_>>().join(" ")));
+                return fail_with(format!("{}: {error}", shown.collect::<Vec<_>>().join(" ")));
             }
         }
         Ok(replies)
@@ -95,7 +95,7 @@ impl Client {
 
     /// Sends a command that must succeed.
     pub fn call(&mut self, line: &str) -> Result<Value> {
-        Ok(self.pipeline_ok(&[split_args(line)])?.remove(0))
+        Ok(self.pipeline_checked(&[split_args(line)])?.remove(0))
     }
 
     /// Sends a command that may fail.

@@ -7,13 +7,13 @@ use std::time::{Duration, SystemTime};
 use aryavarth_resp::Value;
 
 use crate::client::{Client, CommandArgs, args_with_key, format_reply, split_args};
-use crate::failure::{Failure, Result, fault, retry, sleep_millis};
+use crate::failure::{Failure, Result, fail_with, retry, sleep_millis};
 use crate::site::Endpoint;
 use crate::{filters, indexes};
 
 /// After a server is killed, its expiry clock restarts up to this far ahead, so that expired keys
 /// cannot reappear.
-pub const CLOCK_LEAD: Duration = Duration::from_secs(2);
+pub const MAX_CLOCK_JUMP_AFTER_KILL: Duration = Duration::from_secs(2);
 
 /// If a deadline is less than this many milliseconds away, the comparison waits for it to pass.
 const IMMINENT_EXPIRY_MILLIS: i64 = 3000;
@@ -23,7 +23,7 @@ const DATABASES: std::ops::Range<u8> = 0..16;
 pub type DatabaseKey = (u8, Vec<u8>);
 
 #[derive(Clone, Default)]
-pub struct Contents {
+pub struct DatasetContents {
     pub keys: BTreeMap<DatabaseKey, KeyContents>,
     pub libraries: Vec<String>,
 }
@@ -39,7 +39,7 @@ pub struct KeyContents {
 impl KeyContents {
     /// Returns whether this is a stream that has had entries removed and still tracks messages from
     /// idempotent producers.
-    pub fn may_track_removed_entries(&self) -> bool {
+    pub fn is_trimmed_idempotent_stream(&self) -> bool {
         let number = |name| self.elements.iter().find_map(|it| it.strip_prefix(name));
         self.kind == "stream"
             && number("length ") != number("entries-added ")
@@ -50,18 +50,18 @@ impl KeyContents {
 /// How much expiry deadlines may differ, given that the two servers run a command such as `EXPIRE`
 /// at slightly different times.
 #[derive(Default)]
-pub struct Tolerance {
+pub struct ExpiryTolerance {
     /// Deadlines that matched exactly in an earlier comparison and must continue to do so.
     pub exact: BTreeSet<i64>,
     pub others: Duration,
 }
 
-impl Contents {
+impl DatasetContents {
     /// Reads all keys that the server lists, as well as every key in `expected`.
-    pub fn read(endpoint: &Endpoint, expected: &Contents) -> Result<Contents> {
+    pub fn read(endpoint: &Endpoint, expected: &DatasetContents) -> Result<DatasetContents> {
         retry("readable data", || {
-            let contents = Contents::read_once(endpoint, expected)?;
-            let wait = contents.deadlines().min().map_or(i64::MAX, |first| first - now());
+            let contents = DatasetContents::read_once(endpoint, expected)?;
+            let wait = contents.expiry_times().min().map_or(i64::MAX, |first| first - now());
             if wait < IMMINENT_EXPIRY_MILLIS {
                 sleep_millis(wait.max(0) as u64);
                 return Err(Failure::Disturbed("a key or a field outlives its deadline".into()));
@@ -70,19 +70,19 @@ impl Contents {
         })
     }
 
-    fn read_once(endpoint: &Endpoint, expected: &Contents) -> Result<Contents> {
+    fn read_once(endpoint: &Endpoint, expected: &DatasetContents) -> Result<DatasetContents> {
         let mut names: BTreeSet<DatabaseKey> = expected.keys.keys().cloned().collect();
         let mut client = endpoint.connect()?;
         let list = |database| [split_args(&format!("SELECT {database}")), split_args("KEYS *")];
         let commands = endpoint.apply_command_renames(DATABASES.flat_map(list).collect());
-        let replies = client.pipeline_ok(&commands)?;
+        let replies = client.pipeline_checked(&commands)?;
         for (database, replies) in DATABASES.zip(replies.chunks(2)) {
             let keys = replies[1].elements().iter().filter_map(Value::bytes);
             let keys = keys
-                .filter(|key| !filters::is_site_only_key(key) && !indexes::is_site_only_key(key));
+                .filter(|key| !filters::is_unmodeled_key(key) && !indexes::is_unmodeled_key(key));
             names.extend(keys.map(|key| (database, key.to_vec())));
         }
-        let mut contents = Contents::default();
+        let mut contents = DatasetContents::default();
         for database in names.iter().map(|name| name.0).collect::<BTreeSet<u8>>() {
             client.call(&format!("SELECT {database}"))?;
             let keys: Vec<&[u8]> =
@@ -95,32 +95,37 @@ impl Contents {
             format_reply(it.field("library_name")) + " " + &format_reply(it.field("library_code"))
         };
         contents.libraries = libraries.elements().iter().map(describe).collect();
-        contents.libraries.retain(|library| !indexes::is_definition(library));
+        contents.libraries.retain(|library| !indexes::is_index_definition(library));
         contents.libraries.sort();
         Ok(contents)
     }
 
-    pub fn deadlines(&self) -> impl Iterator<Item = i64> {
+    pub fn expiry_times(&self) -> impl Iterator<Item = i64> {
         self.keys.values().flat_map(|entry| entry.deadlines.values().copied())
     }
 
     /// Fails unless `found` equals the model's contents, `self`. `name` identifies `found` in the
     /// error message.
-    pub fn require_same(&self, name: &str, found: &Contents, tolerance: &Tolerance) -> Result {
+    pub fn ensure_equal(
+        &self,
+        name: &str,
+        found: &DatasetContents,
+        tolerance: &ExpiryTolerance,
+    ) -> Result {
         let differences = self.differences(found, tolerance);
         if differences.is_empty() {
             return Ok(());
         }
         let count = differences.len();
         let first = differences[..differences.len().min(4)].join("\n");
-        fault(format!(
+        fail_with(format!(
             "{name} differs from the model ({count} of {} keys)\n{first}",
             self.keys.len()
         ))
     }
 
     /// Returns one line for each difference between the model's contents, `self`, and `found`.
-    fn differences(&self, found: &Contents, tolerance: &Tolerance) -> Vec<String> {
+    fn differences(&self, found: &DatasetContents, tolerance: &ExpiryTolerance) -> Vec<String> {
         let names: BTreeSet<&DatabaseKey> = self.keys.keys().chain(found.keys.keys()).collect();
         let mut lines = Vec::new();
         for name in names {
@@ -144,7 +149,7 @@ impl Contents {
 }
 
 impl KeyContents {
-    fn difference(&self, found: &KeyContents, tolerance: &Tolerance) -> Option<String> {
+    fn difference(&self, found: &KeyContents, tolerance: &ExpiryTolerance) -> Option<String> {
         if self.kind != found.kind {
             return Some(format!("wanted a {}, found a {}", self.kind, found.kind));
         }
@@ -184,7 +189,7 @@ fn read_keys(client: &mut Client, keys: &[&[u8]]) -> Result<Vec<(Vec<u8>, KeyCon
     // Read the deadline first, so that a key that expires between the commands causes a retry.
     let headers =
         keys.iter().flat_map(|key| ["PEXPIRETIME ?", "TYPE ?"].map(|it| args_with_key(it, key)));
-    let headers = client.pipeline_ok(&headers.collect::<Vec<CommandArgs>>())?;
+    let headers = client.pipeline_checked(&headers.collect::<Vec<CommandArgs>>())?;
     let mut entries = Vec::new();
     let mut reads = Vec::new();
     for (key, header) in keys.iter().zip(headers.chunks(2)) {
@@ -219,7 +224,7 @@ fn read_keys(client: &mut Client, keys: &[&[u8]]) -> Result<Vec<(Vec<u8>, KeyCon
         // Skip the length of keys with short-lived fields, because Redis counts expired fields
         // until it removes them.
         if !key.windows(4).any(|it| it == b"soon") {
-            let count = client.pipeline_ok(&[args_with_key(count, key)])?;
+            let count = client.pipeline_checked(&[args_with_key(count, key)])?;
             entry.elements.push(format!("length {}", format_reply(&count[0])));
         }
         if entry.kind == "hash" {

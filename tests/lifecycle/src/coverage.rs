@@ -11,7 +11,7 @@ use fastrand::Rng;
 use crate::events::{EVENTS, Event, WRITE, find};
 use crate::generator::Generator;
 use crate::script::{Script, Step};
-use crate::settings::{Configuration, SETTINGS, is_possible};
+use crate::settings::{Configuration, SETTINGS, is_satisfiable};
 
 type Pair = (String, String);
 
@@ -49,7 +49,7 @@ impl Coverage {
                 let conditions: Vec<&str> =
                     first.1.iter().chain(&second.1).map(|it| &it[..]).collect();
                 let pair = (first.0.clone(), second.0.clone());
-                if is_possible(&conditions) {
+                if is_satisfiable(&conditions) {
                     possible.insert(pair);
                 } else if kind(&pair) != 2 {
                     impossible.insert(pair);
@@ -134,7 +134,7 @@ impl Coverage {
             }
         }
         let mut generator = Generator::new(&mut random, &configuration);
-        let mut steps = vec![Step { event: &WRITE, lines: generator.first_pipeline() }];
+        let mut steps = vec![Step { event: &WRITE, lines: generator.initial_pipeline() }];
         steps.extend(events.into_iter().map(|event| Step { event, lines: generator.pipeline() }));
         Some(Script { configuration, steps })
     }
@@ -154,10 +154,10 @@ impl Coverage {
             let mut configuration = Configuration::random(random);
             let mut settings = goal.iter().filter(|it| it.contains('='));
             settings.try_for_each(|it| configuration.set(it)).ok()?;
-            first.iter().all(|event| event.is_possible_with(&configuration)).then_some(())?;
+            first.iter().all(|event| event.is_compatible_with(&configuration)).then_some(())?;
             demands.settings.iter().try_for_each(|it| configuration.set(it)).ok()?;
             let mut allowed = demands.events.clone();
-            allowed.retain(|event| event.is_possible_with(&configuration));
+            allowed.retain(|event| event.is_compatible_with(&configuration));
             (!allowed.is_empty()).then_some((configuration, allowed))
         })?;
         let settings: Vec<String> = configuration.assignments().collect();
@@ -219,7 +219,7 @@ mod tests {
         let mut events = 0;
         for seed in 0..100 {
             let script = coverage.generate_script(seed, &demands, 12).unwrap();
-            assert!(script.is_possible());
+            assert!(script.is_valid());
             coverage.add(&script);
             events += script.steps.len() - 1;
             if coverage.is_complete() {

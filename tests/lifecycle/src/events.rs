@@ -28,7 +28,7 @@ pub struct Event {
     /// `topology!=single`.
     pub needs: &'static [&'static str],
     pub action: Action,
-    pub own_keys: SiteOnlyKeys,
+    pub own_keys: UnmodeledKeyPolicy,
     /// Whether CI's fixed seeds may pick this event when `--event` is not given. Enabling this for
     /// another event would change every seed's script, including the scripts that have found bugs.
     pub is_in_fixed_seeds: bool,
@@ -37,7 +37,7 @@ pub struct Event {
 /// How an event affects the [filters](crate::filters) and [documents](crate::indexes) that exist
 /// only on the site under test and not in the model.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum SiteOnlyKeys {
+pub enum UnmodeledKeyPolicy {
     Kept,
     /// Only the documents are kept, because the memory limit leaves no room for the filters.
     OnlyDocuments,
@@ -49,7 +49,7 @@ pub enum SiteOnlyKeys {
 }
 
 const fn event(name: &'static str, needs: &'static [&'static str], action: Action) -> Event {
-    Event { name, needs, action, own_keys: SiteOnlyKeys::Kept, is_in_fixed_seeds: true }
+    Event { name, needs, action, own_keys: UnmodeledKeyPolicy::Kept, is_in_fixed_seeds: true }
 }
 
 const SINGLE: &[&str] = &["topology=single"];
@@ -67,12 +67,12 @@ pub static EVENTS: &[Event] = &[
     event("kill-during-writes", &[], interruption::kill_during_writes),
     event("failover", CLUSTER, operation::failover),
     event("sentinel-failover", &["topology=replicated"], cluster::sentinel_failover),
-    event("recover", CLUSTER, cluster::recover),
-    event("fork", CLUSTER, cluster::fork),
+    event("recover", CLUSTER, cluster::recover_from_quorum_loss),
+    event("fork", CLUSTER, cluster::fork_cluster),
     event("flip-bits", CLUSTER, corruption::flip_bits),
-    event("split", &["topology=sharded", "shards=growing"], cluster::split),
+    event("split", &["topology=sharded", "shards=growing"], cluster::split_shard),
     event("compact", SINGLE, operation::compact),
-    event("contain-panics", &[], containment::contain_panics),
+    event("contain-panics", &[], containment::inject_panics),
     event("pause-indexing", &[], containment::pause_indexing),
     event("remove-index-files", FILED, index_files::remove),
     event("corrupt-index-files", FILED, index_files::corrupt),
@@ -82,69 +82,76 @@ pub static EVENTS: &[Event] = &[
     event(
         "lose-log-below-index",
         &["search-buffer=tiny", "topology=single", "backup-to=no"],
-        index_files::index_ahead_of_log,
+        index_files::install_index_ahead_of_log,
     ),
     event(
         "snapshot-below-index",
         &["search-buffer=tiny", "topology=replicated"],
-        index_files::index_older_than_snapshot,
+        index_files::install_snapshot_over_old_index,
     ),
     event("change-settings", &[], operation::change_settings),
     event("change-users", &[], operation::change_users),
     event("read-changes", &["changes-keep=yes", "topology!=sharded"], operation::read_changes),
-    event("start-on-rdb", &[], volumes::start_on_rdb).with(SiteOnlyKeys::Lost),
-    event("start-on-aof", &[], volumes::start_on_aof).with(SiteOnlyKeys::Lost),
-    event("lend-volume", SINGLE, volumes::run_redis_on_our_files).with(SiteOnlyKeys::Lost),
-    event("save", SINGLE, volumes::save).with(SiteOnlyKeys::Lost),
+    event("start-on-rdb", &[], volumes::start_from_rdb).with(UnmodeledKeyPolicy::Lost),
+    event("start-on-aof", &[], volumes::start_from_aof).with(UnmodeledKeyPolicy::Lost),
+    event("lend-volume", SINGLE, volumes::run_redis_on_data_dir).with(UnmodeledKeyPolicy::Lost),
+    event("save", SINGLE, volumes::save).with(UnmodeledKeyPolicy::Lost),
     event("put-back-rdb", SINGLE, volumes::restore_earlier_rdb),
-    event("follow", &[], following::replicate_from_redis).with(SiteOnlyKeys::Lost),
-    event("follow-replica", &[], following::replicate_from_replica).with(SiteOnlyKeys::Lost),
-    event("follow-dying-source", &[], following::replicate_from_dying_source),
+    event("follow", &[], following::replicate_from_redis).with(UnmodeledKeyPolicy::Lost),
+    event("follow-replica", &[], following::replicate_from_replica).with(UnmodeledKeyPolicy::Lost),
+    event("follow-dying-source", &[], following::kill_source_during_sync),
     event("follow-itself", &[], following::replicate_from_self),
-    event("restart-while-following", &[], following::restart_while_following)
-        .with(SiteOnlyKeys::Lost),
-    event("kill-while-loading", &[], interruption::kill_while_loading).with(SiteOnlyKeys::Lost),
-    event("be-followed", UNSHARDED, following::replicate_to_redis).with(SiteOnlyKeys::Lost),
+    event("restart-while-following", &[], following::restart_while_replicating)
+        .with(UnmodeledKeyPolicy::Lost),
+    event("kill-while-loading", &[], interruption::kill_while_loading)
+        .with(UnmodeledKeyPolicy::Lost),
+    event("be-followed", UNSHARDED, following::replicate_to_redis).with(UnmodeledKeyPolicy::Lost),
     event("be-followed-by-chain", UNSHARDED, following::replicate_through_chain)
-        .with(SiteOnlyKeys::Lost),
+        .with(UnmodeledKeyPolicy::Lost),
     event(
         "be-resumed",
         &["changes-keep=yes", "topology!=sharded"],
         following::resume_redis_replica,
     )
-    .with(SiteOnlyKeys::Lost),
-    event("migrate", &[], migration::from_redis).with(SiteOnlyKeys::Lost),
-    event("migrate-from-us", UNSHARDED, migration::from_aryavarth),
-    event("migrate-from-sentinel", &[], migration::from_sentinel).with(SiteOnlyKeys::Lost),
-    event("migrate-from-cluster", &[], migration::from_cluster).with(SiteOnlyKeys::Lost),
-    event("import-from-redis", &[], migration::import).with(SiteOnlyKeys::Lost),
+    .with(UnmodeledKeyPolicy::Lost),
+    event("migrate", &[], migration::migrate_from_redis).with(UnmodeledKeyPolicy::Lost),
+    event("migrate-from-us", UNSHARDED, migration::migrate_from_aryavarth),
+    event("migrate-from-sentinel", &[], migration::migrate_from_sentinel)
+        .with(UnmodeledKeyPolicy::Lost),
+    event("migrate-from-cluster", &[], migration::migrate_from_cluster)
+        .with(UnmodeledKeyPolicy::Lost),
+    event("import-from-redis", &[], migration::import).with(UnmodeledKeyPolicy::Lost),
     event("export-jsonl", &[], backups::export_jsonl),
-    event("export-rdb", &[], backups::export_rdb).with(SiteOnlyKeys::Lost),
+    event("export-rdb", &[], backups::export_rdb).with(UnmodeledKeyPolicy::Lost),
     event("backup-directory", SINGLE, backups::back_up_directory),
-    event("bgsave-to", SINGLE, backups::bgsave_to),
+    event("bgsave-to", SINGLE, backups::back_up_with_bgsave),
     event("backup-hard-links", SINGLE, backups::back_up_with_hard_links),
     event("backup-server", &[], backups::back_up_server),
     event("roll-back", &[], backups::roll_back),
     event("roll-back-to-time", &["backup-to=yes"], backups::roll_back_to_time),
-    event("restore-continuous", &["backup-to=yes"], backups::restore_continuous),
-    event("lose-disk", &["backup-to=yes"], backups::lose_disk),
-    event("compress", &["memory-budget=tiny"], memory::compress),
-    event("churn", &["maxmemory!=none"], memory::churn),
-    event("fit-limit", &["maxmemory!=none"], memory::fit_limit).with(SiteOnlyKeys::OnlyDocuments),
-    event("exceed-limit", &["maxmemory!=none"], memory::exceed_limit).with(SiteOnlyKeys::Evictable),
-    event("fail-save", UNSHARDED, volumes::fail_save).with(SiteOnlyKeys::Lost).not_in_fixed_seeds(),
-    event("restore-invalid", &[], backups::restore_invalid).not_in_fixed_seeds(),
+    event("restore-continuous", &["backup-to=yes"], backups::restore_continuous_backup),
+    event("lose-disk", &["backup-to=yes"], backups::simulate_disk_loss),
+    event("compress", &["memory-budget=tiny"], memory::trigger_compression),
+    event("churn", &["maxmemory!=none"], memory::write_and_delete_keys),
+    event("fit-limit", &["maxmemory!=none"], memory::check_data_fits_maxmemory)
+        .with(UnmodeledKeyPolicy::OnlyDocuments),
+    event("exceed-limit", &["maxmemory!=none"], memory::exceed_maxmemory)
+        .with(UnmodeledKeyPolicy::Evictable),
+    event("fail-save", UNSHARDED, volumes::inject_save_failure)
+        .with(UnmodeledKeyPolicy::Lost)
+        .not_in_fixed_seeds(),
+    event("restore-invalid", &[], backups::reject_invalid_restore_payload).not_in_fixed_seeds(),
     // Transactions above the limit follow the rules of Redis 8.8.
     event(
         "consume-above-limit",
         &["maxmemory=none", "model=redis-8.8"],
-        memory::consume_above_limit,
+        memory::run_commands_above_maxmemory,
     )
     .not_in_fixed_seeds(),
 ];
 
 impl Event {
-    const fn with(self, own_keys: SiteOnlyKeys) -> Event {
+    const fn with(self, own_keys: UnmodeledKeyPolicy) -> Event {
         Event { own_keys, ..self }
     }
 
@@ -152,7 +159,7 @@ impl Event {
         Event { is_in_fixed_seeds: false, ..self }
     }
 
-    pub fn is_possible_with(&self, configuration: &Configuration) -> bool {
+    pub fn is_compatible_with(&self, configuration: &Configuration) -> bool {
         self.needs.iter().all(|condition| configuration.satisfies(condition))
     }
 }

@@ -52,7 +52,7 @@ impl From<ConnectionError> for Failure {
     }
 }
 
-pub fn fault<T>(text: impl Into<String>) -> Result<T> {
+pub fn fail_with<T>(text: impl Into<String>) -> Result<T> {
     Err(Failure::Fault(text.into()))
 }
 
@@ -62,7 +62,7 @@ pub fn retry<T>(goal: &str, mut attempt: impl FnMut() -> Result<T>) -> Result<T>
     loop {
         match attempt() {
             Err(Failure::Disturbed(text)) if begun.elapsed() > TIMEOUT => {
-                return fault(format!("timeout while waiting for {goal}: {text}"));
+                return fail_with(format!("timeout while waiting for {goal}: {text}"));
             }
             Err(Failure::Disturbed(_)) => {
                 check_processes();

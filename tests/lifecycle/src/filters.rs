@@ -9,8 +9,8 @@
 //! before any event that involves a Redis, and recreated afterwards.
 
 use crate::client::{Client, CommandArgs, format_reply, split_args};
-use crate::events::SiteOnlyKeys;
-use crate::failure::{Result, fault, retry};
+use crate::events::UnmodeledKeyPolicy;
+use crate::failure::{Result, fail_with, retry};
 use crate::script::Step;
 use crate::site::Endpoint;
 
@@ -20,12 +20,12 @@ const FILTERS: [(&str, usize); 2] = [("{a}small-filter", 30), ("{b}large-filter"
 const ITEMS_OF_STEP: usize = 40;
 
 /// Returns whether `key` is one of the Bloom filters that are deliberately absent from the model.
-pub fn is_site_only_key(key: &[u8]) -> bool {
+pub fn is_unmodeled_key(key: &[u8]) -> bool {
     FILTERS.iter().any(|(name, _)| name.as_bytes() == key)
 }
 
 #[derive(Default)]
-pub struct Filters {
+pub struct BloomFilterChecker {
     /// Number of items in each filter, which are the integers below this value. Zero means that the
     /// filters do not exist.
     items: usize,
@@ -33,12 +33,12 @@ pub struct Filters {
     replies: Vec<String>,
 }
 
-impl Filters {
+impl BloomFilterChecker {
     /// Adds items to the filters before a step, or removes the filters if they cannot survive it.
     pub fn prepare(&mut self, site: &Endpoint, step: &Step) -> Result {
-        if step.site_only_keys() != SiteOnlyKeys::Kept {
+        if step.unmodeled_key_policy() != UnmodeledKeyPolicy::Kept {
             if std::mem::take(self).items > 0 {
-                site.connect()?.pipeline_ok(&each("UNLINK ?"))?;
+                site.connect()?.pipeline_checked(&each("UNLINK ?"))?;
             }
             return Ok(());
         }
@@ -47,8 +47,11 @@ impl Filters {
             split_args(&format!("BF.INSERT {key} CAPACITY {capacity} ITEMS {items}"))
         });
         let mut client = site.connect()?;
-        client.pipeline_ok(&insertions)?;
-        *self = Filters { items: self.items + ITEMS_OF_STEP, replies: describe(&mut client)? };
+        client.pipeline_checked(&insertions)?;
+        *self = BloomFilterChecker {
+            items: self.items + ITEMS_OF_STEP,
+            replies: describe(&mut client)?,
+        };
         Ok(())
     }
 
@@ -57,17 +60,17 @@ impl Filters {
             return Ok(());
         }
         let searches = each(&format!("BF.MEXISTS ? {}", numbers(0..self.items)));
-        let found = retry("the filters", || site.connect()?.pipeline_ok(&searches))?;
+        let found = retry("the filters", || site.connect()?.pipeline_checked(&searches))?;
         for ((key, _), found) in FILTERS.iter().zip(found) {
             let missing =
                 self.items - found.elements().iter().filter(|it| format_reply(it) == "1").count();
             if missing > 0 {
-                return fault(format!("{key} lacks {missing} of {} items", self.items));
+                return fail_with(format!("{key} lacks {missing} of {} items", self.items));
             }
         }
         let replies = retry("the filters", || describe(&mut site.connect()?))?;
         match self.replies.iter().zip(replies).find(|(wanted, found)| *wanted != found) {
-            Some((wanted, found)) => fault(format!("filters: wanted {wanted}, found {found}")),
+            Some((wanted, found)) => fail_with(format!("filters: wanted {wanted}, found {found}")),
             None => Ok(()),
         }
     }
@@ -75,7 +78,7 @@ impl Filters {
 
 fn describe(client: &mut Client) -> Result<Vec<String>> {
     let commands = ["BF.CARD ?", "BF.INFO ?", "DUMP ?"].map(each).concat();
-    Ok(client.pipeline_ok(&commands)?.iter().map(format_reply).collect())
+    Ok(client.pipeline_checked(&commands)?.iter().map(format_reply).collect())
 }
 
 /// Builds one command per filter from `line`, substituting the filter's key for `?`.

@@ -78,7 +78,7 @@ impl<'a> Generator<'a> {
 
     /// Generates the initial data for a run, with a burst of commands for each type, spread across
     /// the databases.
-    pub fn first_pipeline(&mut self) -> Vec<String> {
+    pub fn initial_pipeline(&mut self) -> Vec<String> {
         let mut lines = vec![self.fill("FUNCTION LOAD library")];
         for family in self.families.clone() {
             self.burst(family, 10, &mut lines);

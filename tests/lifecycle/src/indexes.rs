@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 use aryavarth_resp::Value;
 
 use crate::client::{Client, CommandArgs, args_with_key, format_reply, split_args};
-use crate::events::SiteOnlyKeys;
-use crate::failure::{Failure, Result, fault, retry};
+use crate::events::UnmodeledKeyPolicy;
+use crate::failure::{Failure, Result, fail_with, retry};
 use crate::script::Step;
 use crate::world::TestEnvironment;
 
@@ -53,13 +53,13 @@ const OWN_DOCUMENTS: [&str; 4] = ["{a}own-json0", "{a}own-json1", "{b}own-json",
 const CENTER: &str = "ab";
 
 /// Returns whether `key` is one of the JSON documents that are deliberately absent from the model.
-pub fn is_site_only_key(key: &[u8]) -> bool {
+pub fn is_unmodeled_key(key: &[u8]) -> bool {
     OWN_DOCUMENTS.iter().any(|name| name.as_bytes() == key)
 }
 
 /// Returns whether `library` encodes an index definition. Redis includes such libraries in
 /// `FUNCTION LIST`, but Aryavarth does not.
-pub fn is_definition(library: &str) -> bool {
+pub fn is_index_definition(library: &str) -> bool {
     library.starts_with("aryavarth_index_")
 }
 
@@ -67,7 +67,7 @@ pub fn is_definition(library: &str) -> bool {
 type Documents = BTreeMap<String, f64>;
 
 #[derive(Default)]
-pub struct Indexes {
+pub struct IndexChecker {
     own_documents: Documents,
     steps: usize,
     /// Number of [`CHANGES`] applied since the last flush.
@@ -85,7 +85,7 @@ struct Hash {
     distance: Option<i64>,
 }
 
-impl Indexes {
+impl IndexChecker {
     /// Applies the next index change, and updates the JSON documents that the reference server does
     /// not hold. If those documents cannot survive `step`, they are removed instead.
     pub fn prepare(&mut self, world: &TestEnvironment<'_>, step: &Step) -> Result {
@@ -96,19 +96,19 @@ impl Indexes {
         let mut commands = Vec::new();
         for (at, key) in OWN_DOCUMENTS.into_iter().enumerate() {
             let id = (self.steps + at) % OWN_DOCUMENTS.len();
-            if id == 0 || step.site_only_keys() == SiteOnlyKeys::Lost {
+            if id == 0 || step.unmodeled_key_policy() == UnmodeledKeyPolicy::Lost {
                 let removal = split_args(&format!("UNLINK {key}"));
                 commands.extend(self.own_documents.remove(key).map(|_| removal));
             } else {
                 self.own_documents.insert(key.to_owned(), id as f64);
                 // Depending on its size, the document stays a single record, is split by the
                 // following update, or is split immediately.
-                let document = crate::arguments::document([0, 100, 600][id % 3]);
+                let document = crate::arguments::generate_document([0, 100, 600][id % 3]);
                 commands.push(split_args(&format!("JSON.SET {key} $ {document}")));
                 commands.push(split_args(&format!("JSON.SET {key} $.id {id}")));
             }
         }
-        world.site.endpoint().connect()?.pipeline_ok(&commands).map(drop)
+        world.site.endpoint().connect()?.pipeline_checked(&commands).map(drop)
     }
 
     /// Compares search results with a scan of the model. Call this after `TestEnvironment::check`,
@@ -118,7 +118,7 @@ impl Indexes {
             define(world, &["FT._DROPINDEXIFX changing"])?;
             self.changes = 0;
         }
-        if step.site_only_keys() == SiteOnlyKeys::Evictable
+        if step.unmodeled_key_policy() == UnmodeledKeyPolicy::Evictable
             && world.configuration.choice("maxmemory").starts_with("allkeys")
         {
             self.forget_evicted(world)?;
@@ -129,14 +129,14 @@ impl Indexes {
         let (searches, wanted): (Vec<CommandArgs>, Vec<_>) =
             searches(&hashes, &documents).into_iter().unzip();
         let found =
-            retry("the searches", || world.site.endpoint().connect()?.pipeline_ok(&searches))?;
+            retry("the searches", || world.site.endpoint().connect()?.pipeline_checked(&searches))?;
         compare(&searches, &wanted, &found)?;
         // Query every node, because each has its own index, and retry because a follower may lag.
         for at in (0..world.site.nodes.len())
             .filter(|_| world.configuration.satisfies("topology=replicated"))
         {
             retry("the searches on each node", || {
-                let found = world.site.connect_to_node(at)?.pipeline_ok(&searches)?;
+                let found = world.site.connect_to_node(at)?.pipeline_checked(&searches)?;
                 compare(&searches, &wanted, &found).map_err(Failure::into_transient)
             })?;
         }
@@ -145,7 +145,7 @@ impl Indexes {
 
     fn forget_evicted(&mut self, world: &TestEnvironment<'_>) -> Result {
         let each = OWN_DOCUMENTS.map(|key| split_args(&format!("EXISTS {key}")));
-        let found = world.site.endpoint().connect()?.pipeline_ok(&each)?;
+        let found = world.site.endpoint().connect()?.pipeline_checked(&each)?;
         for (key, _) in
             OWN_DOCUMENTS.iter().zip(found).filter(|(_, count)| format_reply(count) == "0")
         {
@@ -170,7 +170,7 @@ impl Indexes {
                 Ok(row(&reply))
             })?;
             if found != wanted && (wanted == counted || !found.contains(wanted)) {
-                return fault(format!("{name} after {change}: wanted {wanted}, found {found}"));
+                return fail_with(format!("{name} after {change}: wanted {wanted}, found {found}"));
             }
         }
         Ok(())
@@ -189,7 +189,7 @@ fn compare(searches: &[CommandArgs], wanted: &[Vec<String>], found: &[Value]) ->
         }
         if found != wanted {
             let query = search[2].escape_ascii();
-            return fault(format!("search for {query}: wanted {wanted:?}, found {found:?}"));
+            return fail_with(format!("search for {query}: wanted {wanted:?}, found {found:?}"));
         }
     }
     Ok(())
@@ -210,7 +210,7 @@ fn define(world: &TestEnvironment<'_>, changes: &[&str]) -> Result {
         names.map(|it| args_with_key("FUNCTION DELETE ?", it)).collect();
     let libraries = dump.elements().iter().filter_map(library_of);
     commands.extend(libraries.map(|code| args_with_key("FUNCTION LOAD ?", code.as_bytes())));
-    model.pipeline_ok(&commands).map(drop)
+    model.pipeline_checked(&commands).map(drop)
 }
 
 /// Returns the source of the function library that encodes one definition from `FT._DUMP`. The

@@ -52,7 +52,7 @@ use crate::procedure::Procedure;
 use crate::run::{FailureReport, Scenario};
 use crate::script::Script;
 use crate::settings::Configuration;
-use crate::world::Programs;
+use crate::world::BinaryDirs;
 
 /// The choices for the `model` setting, each with the environment variable that names its
 /// installation directory.
@@ -136,7 +136,7 @@ struct Progress {
 
 struct Test {
     options: Options,
-    programs: Programs,
+    programs: BinaryDirs,
     progress: Mutex<Progress>,
 }
 
@@ -153,7 +153,7 @@ fn main() -> ExitCode {
 impl Test {
     fn new(options: Options) -> Result<Test, String> {
         let own = std::env::current_exe().map_err(|error| error.to_string())?.with_file_name("");
-        let mut programs = Programs {
+        let mut programs = BinaryDirs {
             ours: options.programs.clone().unwrap_or(own),
             have_planted_panics: options.programs.is_none(),
             models: Vec::new(),

@@ -27,9 +27,9 @@ pub fn redis_settings() -> String {
 }
 
 pub fn aryavarth_module_setting() -> Option<String> {
-    any_configured().then(|| "replicas-have-modules yes".to_owned())
+    has_configured_modules().then(|| "replicas-have-modules yes".to_owned())
 }
 
-pub fn any_configured() -> bool {
+pub fn has_configured_modules() -> bool {
     !files().is_empty()
 }

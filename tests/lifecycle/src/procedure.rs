@@ -25,10 +25,10 @@ pub use self::script::Procedure;
 use self::trial::DifferentialRun;
 use crate::failure::Result;
 use crate::run::{FailureReport, Scenario, run_once, shrink_by_removal};
-use crate::world::Programs;
+use crate::world::BinaryDirs;
 
 impl Scenario for Procedure {
-    fn play(&self, programs: &Programs, root: &Path, steps: &mut usize) -> Result<String> {
+    fn play(&self, programs: &BinaryDirs, root: &Path, steps: &mut usize) -> Result<String> {
         let mut trial = DifferentialRun::new(programs, &self.configuration, root)?;
         for step in &self.steps {
             *steps += 1;
@@ -41,7 +41,7 @@ impl Scenario for Procedure {
     /// still fails in the same way.
     fn shrink(
         &self,
-        programs: &Programs,
+        programs: &BinaryDirs,
         report: FailureReport,
         time: Duration,
     ) -> (Procedure, FailureReport) {

@@ -9,7 +9,7 @@ use std::process::{Command, ExitStatus};
 use aryavarth_testkit::{Log, Process};
 
 use crate::client::info;
-use crate::failure::{Result, eventually, fault};
+use crate::failure::{Result, eventually, fail_with};
 
 pub fn free_port() -> u16 {
     aryavarth_testkit::free_port("127.0.0.1")
@@ -68,18 +68,18 @@ impl Server {
         command.envs(self.environment.iter().cloned());
         self.process = Some(Process::spawn(&mut command, &self.log)?);
         // Allow an exit for now, because an event may expect the server to refuse to start.
-        // `check_start` reports that case.
+        // `check_startup_error` reports that case.
         self.allow_exit();
         Ok(())
     }
 
     /// Waits until the server has loaded its data.
-    pub fn await_start(&mut self) -> Result {
+    pub fn wait_until_loaded(&mut self) -> Result {
         eventually("the start of a server", || {
-            self.check_start()?;
+            self.check_startup_error()?;
             Ok(info(self.port, "loading")? != "1")
         })?;
-        self.process.iter().for_each(Process::forbid_exit);
+        self.process.iter().for_each(Process::expect_no_exit);
         // Evict the files again, because recovery has brought the end of the log back into the page
         // cache.
         self.drop_pages_if_cold();
@@ -94,7 +94,7 @@ impl Server {
 
     pub fn start(&mut self) -> Result {
         self.spawn()?;
-        self.await_start()
+        self.wait_until_loaded()
     }
 
     /// Starts the server. If it refuses to start and exits with a nonzero code, returns the last
@@ -118,9 +118,9 @@ impl Server {
     }
 
     /// Fails if the server has refused to start.
-    pub fn check_start(&self) -> Result {
+    pub fn check_startup_error(&self) -> Result {
         match self.process.as_ref().and_then(Process::status) {
-            Some(status) => fault(format!("a server has ended, {status}\n{}", self.log.tail())),
+            Some(status) => fail_with(format!("a server has ended, {status}\n{}", self.log.tail())),
             None => Ok(()),
         }
     }
@@ -132,11 +132,11 @@ impl Server {
     }
 
     /// Requests a graceful shutdown, which must fail with this exit code.
-    pub fn stop_with_code(&mut self, code: i32) -> Result {
+    pub fn stop_expecting_exit_code(&mut self, code: i32) -> Result {
         match self.process.take().and_then(|mut process| process.terminate()) {
             Some(status) if status.code() == Some(code) => Ok(()),
             status => {
-                fault(format!("wanted exit code {code}, found {status:?}\n{}", self.log.tail()))
+                fail_with(format!("wanted exit code {code}, found {status:?}\n{}", self.log.tail()))
             }
         }
     }
@@ -187,7 +187,7 @@ pub fn run(program: &Path, arguments: &[&str]) -> Result<String> {
 fn succeeded(what: &str, status: Option<ExitStatus>, output: &str) -> Result {
     match status {
         Some(status) if status.success() => Ok(()),
-        Some(status) => fault(format!("{what} failed, {status}\n{output}")),
-        None => fault(format!("{what} does not end\n{output}")),
+        Some(status) => fail_with(format!("{what} failed, {status}\n{output}")),
+        None => fail_with(format!("{what} does not end\n{output}")),
     }
 }

@@ -8,13 +8,13 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 use crate::client::{call, format_reply};
-use crate::failure::{Failure, Result, fault};
-use crate::filters::Filters;
+use crate::failure::{Failure, Result, fail_with};
+use crate::filters::BloomFilterChecker;
 use crate::generator::has_command_pattern;
-use crate::indexes::Indexes;
+use crate::indexes::IndexChecker;
 use crate::script::Script;
 use crate::settings::SETTINGS;
-use crate::world::{Programs, TestEnvironment};
+use crate::world::{BinaryDirs, TestEnvironment};
 
 /// Maximum number of attempts at a script. If all of them fail transiently, the script counts as
 /// failed.
@@ -32,13 +32,13 @@ pub struct FailureReport {
 pub trait Scenario: Display + Sized {
     /// Runs the scenario and returns a one-line summary. `steps` is incremented as each step
     /// starts.
-    fn play(&self, programs: &Programs, root: &Path, steps: &mut usize) -> Result<String>;
+    fn play(&self, programs: &BinaryDirs, root: &Path, steps: &mut usize) -> Result<String>;
 
     /// Searches, for at most `time`, for a shorter scenario that reproduces the failure in
     /// `report`.
     fn shrink(
         &self,
-        programs: &Programs,
+        programs: &BinaryDirs,
         report: FailureReport,
         time: Duration,
     ) -> (Self, FailureReport);
@@ -47,7 +47,7 @@ pub trait Scenario: Display + Sized {
 /// Runs a scenario, repeating it after transient failures. The log directory of each such failed
 /// attempt is added to `repeated`.
 pub fn run(
-    programs: &Programs,
+    programs: &BinaryDirs,
     script: &impl Scenario,
     repeated: &mut Vec<PathBuf>,
 ) -> std::result::Result<String, FailureReport> {
@@ -87,7 +87,7 @@ fn remove_data(directory: &Path) {
 }
 
 pub fn run_once(
-    programs: &Programs,
+    programs: &BinaryDirs,
     script: &impl Scenario,
 ) -> std::result::Result<String, FailureReport> {
     let files = TempDir::with_prefix("lifecycle-").expect("a temporary directory");
@@ -106,10 +106,10 @@ pub fn run_once(
 }
 
 impl Scenario for Script {
-    fn play(&self, programs: &Programs, root: &Path, steps: &mut usize) -> Result<String> {
+    fn play(&self, programs: &BinaryDirs, root: &Path, steps: &mut usize) -> Result<String> {
         let mut world = TestEnvironment::start(programs, &self.configuration, root)?;
-        let mut filters = Filters::default();
-        let mut indexes = Indexes::default();
+        let mut filters = BloomFilterChecker::default();
+        let mut indexes = IndexChecker::default();
         for step in &self.steps {
             *steps += 1;
             let mut play_step = || {
@@ -129,7 +129,7 @@ impl Scenario for Script {
     /// fails.
     fn shrink(
         &self,
-        programs: &Programs,
+        programs: &BinaryDirs,
         report: FailureReport,
         time: Duration,
     ) -> (Script, FailureReport) {
@@ -142,7 +142,7 @@ impl Scenario for Script {
         let end = Instant::now() + time;
         let mut smallest_report = report;
         let script = reduce(script, |candidate| {
-            if Instant::now() > end || !candidate.is_possible() {
+            if Instant::now() > end || !candidate.is_valid() {
                 return false;
             }
             let is_same = |it: &FailureReport| {
@@ -159,14 +159,14 @@ impl Scenario for Script {
 }
 
 /// Checks that `commands.txt` has a row for every write command that the server supports.
-pub fn check_command_table(programs: &Programs) -> Result {
+pub fn check_command_table(programs: &BinaryDirs) -> Result {
     let files = TempDir::with_prefix("lifecycle-")?;
     let world = TestEnvironment::start(programs, &Default::default(), files.path())?;
     let writes = call(world.site.port(), "ACL CAT write")?;
     let missing: Vec<String> =
         writes.elements().iter().map(format_reply).filter(|it| !has_command_pattern(it)).collect();
     if !missing.is_empty() {
-        return fault(format!("commands.txt needs a row for: {}", missing.join(" ")));
+        return fail_with(format!("commands.txt needs a row for: {}", missing.join(" ")));
     }
     Ok(())
 }

@@ -12,7 +12,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use crate::events::{self, Event, SiteOnlyKeys};
+use crate::events::{self, Event, UnmodeledKeyPolicy};
 use crate::settings::Configuration;
 
 #[derive(Clone, Default)]
@@ -28,16 +28,20 @@ pub struct Step {
 }
 
 impl Step {
-    pub fn site_only_keys(&self) -> SiteOnlyKeys {
+    pub fn unmodeled_key_policy(&self) -> UnmodeledKeyPolicy {
         let may_remove_all = |line: &String| line.contains("FLUSH") || line.contains("SWAPDB");
-        if self.lines.iter().any(may_remove_all) { SiteOnlyKeys::Lost } else { self.event.own_keys }
+        if self.lines.iter().any(may_remove_all) {
+            UnmodeledKeyPolicy::Lost
+        } else {
+            self.event.own_keys
+        }
     }
 }
 
 impl Script {
     /// Returns whether every event in the script is possible with its configuration.
-    pub fn is_possible(&self) -> bool {
-        self.steps.iter().all(|step| step.event.is_possible_with(&self.configuration))
+    pub fn is_valid(&self) -> bool {
+        self.steps.iter().all(|step| step.event.is_compatible_with(&self.configuration))
     }
 }
 
@@ -60,7 +64,7 @@ impl FromStr for Script {
         let step = |(name, lines)| Ok(Step { event: events::find(name)?, lines });
         let steps = blocks.into_iter().map(step).collect::<Result<_, String>>()?;
         let script = Script { configuration, steps };
-        if !script.is_possible() {
+        if !script.is_valid() {
             return Err("an event is impossible with these settings".into());
         }
         Ok(script)

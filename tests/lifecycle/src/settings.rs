@@ -14,7 +14,7 @@ pub struct Setting {
 /// data than this.
 pub const MEMORY_LIMIT: usize = 8 << 20;
 /// The prefix that `rename-command` adds to the name of each renamed command.
-pub const RENAMED: &str = "RENAMED-";
+pub const RENAMED_COMMAND_PREFIX: &str = "RENAMED-";
 /// The commands that the choice `commands=renamed` renames.
 pub const RENAMED_COMMANDS: [&str; 5] = ["FLUSHALL", "FLUSHDB", "KEYS", "DEL", "HSET"];
 
@@ -126,7 +126,7 @@ impl Configuration {
         rows.map(|(row, &choice)| format!("{}={}", row.name, row.choices[choice].0))
     }
 
-    pub fn lines(&self) -> Vec<String> {
+    pub fn config_lines(&self) -> Vec<String> {
         let rows = SETTINGS.iter().zip(&self.0);
         let mut lines: Vec<String> = rows.map(|(row, &at)| row.choices[at].1.into()).collect();
         lines.extend(crate::modules::aryavarth_module_setting());
@@ -135,7 +135,10 @@ impl Configuration {
             lines.retain(|line| !line.starts_with("save "));
         }
         if self.satisfies("commands=renamed") {
-            lines.extend(RENAMED_COMMANDS.map(|it| format!("rename-command {it} {RENAMED}{it}")));
+            lines.extend(
+                RENAMED_COMMANDS
+                    .map(|it| format!("rename-command {it} {RENAMED_COMMAND_PREFIX}{it}")),
+            );
         }
         lines
     }
@@ -156,7 +159,7 @@ fn find(assignment: &str) -> Option<(usize, usize)> {
 }
 
 /// Returns whether some configuration satisfies all of `conditions`.
-pub fn is_possible(conditions: &[&str]) -> bool {
+pub fn is_satisfiable(conditions: &[&str]) -> bool {
     SETTINGS.iter().enumerate().all(|(at, row)| {
         let is_about_row = |it: &&&str| it.split(['!', '=']).next() == Some(row.name);
         (0..row.choices.len()).any(|choice| {

@@ -6,9 +6,9 @@ use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
 
 use crate::client::{Client, CommandArgs, call, format_reply, info};
-use crate::failure::{Failure, Result, eventually, fault, retry};
+use crate::failure::{Failure, Result, eventually, fail_with, retry};
 use crate::process::{self, Server, address, free_port};
-use crate::settings::{Configuration, RENAMED, RENAMED_COMMANDS};
+use crate::settings::{Configuration, RENAMED_COMMAND_PREFIX, RENAMED_COMMANDS};
 
 /// The information that a client needs to connect to the deployment under test or to a Redis
 /// server.
@@ -35,24 +35,24 @@ impl Endpoint {
             // Generated `EVAL` calls have exactly one key, followed by the command to run.
             let at = if command[0] == b"EVAL" { 4 } else { 0 };
             if RENAMED_COMMANDS.iter().any(|name| name.as_bytes() == command[at]) {
-                command[at].splice(..0, RENAMED.bytes());
+                command[at].splice(..0, RENAMED_COMMAND_PREFIX.bytes());
             }
         }
         commands
     }
 }
 
-pub struct SiteUnderTest {
+pub struct DeploymentUnderTest {
     pub nodes: Vec<Server>,
     /// The URL in `backup-to`, if the configuration has one.
     pub backups: String,
     configuration: Configuration,
     command_line: PathBuf,
-    /// The values applied with [`SiteUnderTest::set`], which are verified after later events.
+    /// The values applied with [`DeploymentUnderTest::set`], which are verified after later events.
     settings: BTreeMap<&'static str, String>,
 }
 
-impl SiteUnderTest {
+impl DeploymentUnderTest {
     /// Prepares a deployment without starting any node. The first node uses `dir`, which may
     /// already contain a store. `users` is written to each node's ACL file.
     pub fn new(
@@ -60,7 +60,7 @@ impl SiteUnderTest {
         configuration: &Configuration,
         dir: &Path,
         users: &[u8],
-    ) -> Result<SiteUnderTest> {
+    ) -> Result<DeploymentUnderTest> {
         let backups = dir.with_extension("backups");
         std::fs::create_dir_all(&backups)?;
         let backups = format!("file://{}", backups.display());
@@ -70,7 +70,7 @@ impl SiteUnderTest {
         for (at, peer) in peers.iter().enumerate() {
             let dir =
                 if at == 0 { dir.to_owned() } else { format!("{}-{at}", dir.display()).into() };
-            let mut lines = configuration.lines();
+            let mut lines = configuration.config_lines();
             lines.push("admin-address \"\"".into());
             lines.push(format!("aclfile {}", dir.with_extension("acl").display()));
             std::fs::write(dir.with_extension("acl"), users)?;
@@ -91,7 +91,7 @@ impl SiteUnderTest {
             nodes.push(node);
         }
         let command_line = programs.join("aryavarth");
-        Ok(SiteUnderTest {
+        Ok(DeploymentUnderTest {
             nodes,
             backups,
             configuration: configuration.clone(),
@@ -132,7 +132,7 @@ impl SiteUnderTest {
                 arguments.extend(["--shards", "3"]);
             }
             retry("a new cluster", || {
-                self.nodes.iter().try_for_each(Server::check_start)?;
+                self.nodes.iter().try_for_each(Server::check_startup_error)?;
                 process::run(&self.command_line, &arguments).map_err(Failure::into_transient)
             })?;
         }
@@ -157,12 +157,12 @@ impl SiteUnderTest {
     }
 
     fn await_start(&mut self) -> Result {
-        self.nodes.iter_mut().try_for_each(Server::await_start)?;
-        self.await_health()
+        self.nodes.iter_mut().try_for_each(Server::wait_until_loaded)?;
+        self.wait_until_healthy()
     }
 
     /// Waits until each shard has all its replicas.
-    pub fn await_health(&self) -> Result {
+    pub fn wait_until_healthy(&self) -> Result {
         if self.nodes.len() == 1 {
             return Ok(());
         }
@@ -223,7 +223,7 @@ impl SiteUnderTest {
                 let get = || self.connect_to_node(at)?.call(&format!("CONFIG GET {name}"));
                 let found = format_reply(retry("a setting", get)?.field(name));
                 if found != *wanted {
-                    return fault(format!("{name}: wanted {wanted}, found {found}"));
+                    return fail_with(format!("{name}: wanted {wanted}, found {found}"));
                 }
             }
         }

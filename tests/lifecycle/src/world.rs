@@ -11,14 +11,14 @@ use std::time::Instant;
 
 use aryavarth_resp::Value;
 
-use crate::arguments::expand;
+use crate::arguments::expand_script_line;
 use crate::client::{Client, CommandArgs, args_with_key, call, format_reply, info, split_args};
-use crate::contents::{CLOCK_LEAD, Contents, Tolerance};
-use crate::failure::{Result, eventually, fault, retry};
+use crate::contents::{DatasetContents, ExpiryTolerance, MAX_CLOCK_JUMP_AFTER_KILL};
+use crate::failure::{Result, eventually, fail_with, retry};
 use crate::modules;
 use crate::process::{self, Server};
 use crate::settings::Configuration;
-use crate::site::{Endpoint, SiteUnderTest};
+use crate::site::{DeploymentUnderTest, Endpoint};
 
 const PEER_SETTINGS: &str =
     "save \"\"\nrepl-diskless-sync-delay 0\nrepl-backlog-size 16mb\nhz 100\n";
@@ -26,7 +26,7 @@ const PEER_SETTINGS: &str =
 const FIRST_USERS: &[u8] = b"user default on nopass ~* &* +@all\n";
 
 /// The directories that contain the Aryavarth and Redis binaries.
-pub struct Programs {
+pub struct BinaryDirs {
     pub ours: PathBuf,
     /// Whether the Aryavarth binaries come from the test build, the only one that supports panic
     /// injection.
@@ -37,19 +37,19 @@ pub struct Programs {
 
 pub struct TestEnvironment<'a> {
     pub configuration: Configuration,
-    pub site: SiteUnderTest,
+    pub site: DeploymentUnderTest,
     pub model: Server,
-    programs: &'a Programs,
+    programs: &'a BinaryDirs,
     root: &'a Path,
     /// A counter that makes directory names and marker values unique.
     counter: Cell<u32>,
     begun: Instant,
-    tolerance: Tolerance,
+    tolerance: ExpiryTolerance,
 }
 
 impl<'a> TestEnvironment<'a> {
     pub fn start(
-        programs: &'a Programs,
+        programs: &'a BinaryDirs,
         configuration: &Configuration,
         root: &'a Path,
     ) -> Result<TestEnvironment<'a>> {
@@ -63,8 +63,12 @@ impl<'a> TestEnvironment<'a> {
             &settings,
         )?;
         model.start()?;
-        let mut site =
-            SiteUnderTest::new(&programs.ours, configuration, &root.join("site"), FIRST_USERS)?;
+        let mut site = DeploymentUnderTest::new(
+            &programs.ours,
+            configuration,
+            &root.join("site"),
+            FIRST_USERS,
+        )?;
         site.bootstrap()?;
         Ok(TestEnvironment {
             configuration: configuration.clone(),
@@ -74,11 +78,11 @@ impl<'a> TestEnvironment<'a> {
             root,
             counter: Cell::new(0),
             begun: Instant::now(),
-            tolerance: Tolerance::default(),
+            tolerance: ExpiryTolerance::default(),
         })
     }
 
-    pub fn can_plant_panics(&self) -> bool {
+    pub fn supports_panic_injection(&self) -> bool {
         self.programs.have_planted_panics
     }
 
@@ -103,7 +107,7 @@ impl<'a> TestEnvironment<'a> {
     }
 
     /// Prepares another Redis in `dir` without starting it.
-    pub fn prepare_peer(&self, dir: &str, settings: &str) -> Result<Server> {
+    pub fn prepare_redis(&self, dir: &str, settings: &str) -> Result<Server> {
         let program = redis_server_path(self.programs, &self.configuration);
         Server::new(
             program,
@@ -112,39 +116,43 @@ impl<'a> TestEnvironment<'a> {
         )
     }
 
-    pub fn start_empty_peer(&self, settings: &str) -> Result<Server> {
-        let mut peer = self.prepare_peer(&self.new_temp_path("peer"), settings)?;
+    pub fn start_empty_redis(&self, settings: &str) -> Result<Server> {
+        let mut peer = self.prepare_redis(&self.new_temp_path("peer"), settings)?;
         peer.start()?;
         Ok(peer)
     }
 
     /// Starts another Redis with a copy of the model's data.
-    pub fn start_redis_peer(&self) -> Result<Server> {
+    pub fn start_redis_with_model_data(&self) -> Result<Server> {
         call(self.model.port, "SAVE")?;
-        self.peer_with_file(&self.model.dir.join("dump.rdb"))
+        self.start_redis_from_rdb(&self.model.dir.join("dump.rdb"))
     }
 
-    pub fn peer_with_file(&self, rdb: &Path) -> Result<Server> {
-        let mut peer = self.prepare_peer(&self.new_temp_path("peer"), "")?;
+    pub fn start_redis_from_rdb(&self, rdb: &Path) -> Result<Server> {
+        let mut peer = self.prepare_redis(&self.new_temp_path("peer"), "")?;
         if let Err(error) = fs::copy(rdb, peer.dir.join("dump.rdb")) {
-            return fault(format!("{}: {error}", rdb.display()));
+            return fail_with(format!("{}: {error}", rdb.display()));
         }
         peer.start()?;
         Ok(peer)
     }
 
     /// Starts a Redis replica of the server at `port` and waits until it has loaded the snapshot.
-    pub fn replica_of(&self, port: u16) -> Result<Server> {
-        let replica = self.start_empty_peer(&format!("replicaof 127.0.0.1 {port}"))?;
-        await_link(replica.port)?;
+    pub fn start_redis_replica(&self, port: u16) -> Result<Server> {
+        let replica = self.start_empty_redis(&format!("replicaof 127.0.0.1 {port}"))?;
+        wait_for_initial_sync(replica.port)?;
         Ok(replica)
     }
 
     /// Starts a new deployment in `dir`, with the same ACL users as the reference server.
-    pub fn start_site_in(&self, dir: &str, configuration: &Configuration) -> Result<SiteUnderTest> {
+    pub fn start_deployment_in(
+        &self,
+        dir: &str,
+        configuration: &Configuration,
+    ) -> Result<DeploymentUnderTest> {
         let users = fs::read(self.root.join("model.acl"))?;
         let mut site =
-            SiteUnderTest::new(&self.programs.ours, configuration, dir.as_ref(), &users)?;
+            DeploymentUnderTest::new(&self.programs.ours, configuration, dir.as_ref(), &users)?;
         site.bootstrap()?;
         Ok(site)
     }
@@ -157,9 +165,9 @@ impl<'a> TestEnvironment<'a> {
     }
 
     /// Replaces the deployment under test with a new one whose first node starts in `dir`.
-    pub fn replace_site(&mut self, dir: &str) -> Result {
+    pub fn replace_deployment(&mut self, dir: &str) -> Result {
         self.site.kill();
-        self.site = self.start_site_in(dir, &self.configuration)?;
+        self.site = self.start_deployment_in(dir, &self.configuration)?;
         Ok(())
     }
 
@@ -170,7 +178,7 @@ impl<'a> TestEnvironment<'a> {
 
     /// Sends commands to both `target` and the model.
     pub fn write_to(&self, target: &Endpoint, lines: &[String]) -> Result {
-        write_to_both(target, self.model.port, lines).map(drop)
+        write_to_target_and_model(target, self.model.port, lines).map(drop)
     }
 
     /// Waits until `replica` has applied everything written to `source` so far.
@@ -181,25 +189,30 @@ impl<'a> TestEnvironment<'a> {
         eventually("a replica to catch up", || {
             let replies = replica
                 .connect()?
-                .pipeline_ok(&markers.map(|key| split_args(&format!("GET {key}"))))?;
+                .pipeline_checked(&markers.map(|key| split_args(&format!("GET {key}"))))?;
             Ok(replies.iter().all(|reply| format_reply(reply) == number))
         })
     }
 
-    pub fn expected_contents(&self) -> Result<Contents> {
-        Contents::read(&Endpoint::for_server(&self.model), &Contents::default())
+    pub fn expected_contents(&self) -> Result<DatasetContents> {
+        DatasetContents::read(&Endpoint::for_server(&self.model), &DatasetContents::default())
     }
 
     /// Checks that `endpoint` contains the same data as the model.
-    pub fn compare(&mut self, name: &str, endpoint: &Endpoint) -> Result {
+    pub fn compare_with_model(&mut self, name: &str, endpoint: &Endpoint) -> Result {
         let wanted = self.expected_contents()?;
-        let found = Contents::read(endpoint, &wanted).map_err(|it| it.with_context(name))?;
-        self.require_same(name, &wanted, &found)
+        let found = DatasetContents::read(endpoint, &wanted).map_err(|it| it.with_context(name))?;
+        self.ensure_equal(name, &wanted, &found)
     }
 
-    pub fn require_same(&mut self, name: &str, wanted: &Contents, found: &Contents) -> Result {
-        self.tolerance.others = self.begun.elapsed() + CLOCK_LEAD;
-        wanted.require_same(name, found, &self.tolerance)
+    pub fn ensure_equal(
+        &mut self,
+        name: &str,
+        wanted: &DatasetContents,
+        found: &DatasetContents,
+    ) -> Result {
+        self.tolerance.others = self.begun.elapsed() + MAX_CLOCK_JUMP_AFTER_KILL;
+        wanted.ensure_equal(name, found, &self.tolerance)
     }
 
     /// Compares the deployment under test with the reference server after an event.
@@ -210,8 +223,8 @@ impl<'a> TestEnvironment<'a> {
     pub fn check(&mut self) -> Result {
         aryavarth_testkit::check_processes();
         let wanted = self.expected_contents()?;
-        let found = Contents::read(&self.site.endpoint(), &wanted)?;
-        self.require_same("our data", &wanted, &found)?;
+        let found = DatasetContents::read(&self.site.endpoint(), &wanted)?;
+        self.ensure_equal("our data", &wanted, &found)?;
         let mut commands = Vec::new();
         for ((database, key), entry) in &found.keys {
             for (field, deadline) in &entry.deadlines {
@@ -225,8 +238,8 @@ impl<'a> TestEnvironment<'a> {
                 });
             }
         }
-        Client::connect(self.model.port)?.pipeline_ok(&commands)?;
-        self.tolerance.exact = found.deadlines().collect();
+        Client::connect(self.model.port)?.pipeline_checked(&commands)?;
+        self.tolerance.exact = found.expiry_times().collect();
         self.site.check_settings()?;
         self.check_users()
     }
@@ -236,7 +249,7 @@ impl<'a> TestEnvironment<'a> {
         for at in 0..self.site.nodes.len() {
             let found = retry("the users", || users(&mut self.site.connect_to_node(at)?))?;
             if found != wanted {
-                return fault(format!("users: wanted {wanted:?}, found {found:?}"));
+                return fail_with(format!("users: wanted {wanted:?}, found {found:?}"));
             }
         }
         Ok(())
@@ -245,8 +258,12 @@ impl<'a> TestEnvironment<'a> {
 
 /// Sends commands to `target` and to the Redis on port `model`. Returns the commands in the form
 /// that was sent to Redis.
-pub fn write_to_both(target: &Endpoint, model: u16, lines: &[String]) -> Result<Vec<CommandArgs>> {
-    let expanded = lines.iter().map(|line| expand(line, model));
+pub fn write_to_target_and_model(
+    target: &Endpoint,
+    model: u16,
+    lines: &[String],
+) -> Result<Vec<CommandArgs>> {
+    let expanded = lines.iter().map(|line| expand_script_line(line, model));
     let mut commands = expanded.collect::<Result<Vec<_>>>()?.concat();
     let replies = send(target, &commands)?;
     for (command, reply) in commands.iter_mut().zip(&replies) {
@@ -262,20 +279,20 @@ pub fn write_to_both(target: &Endpoint, model: u16, lines: &[String]) -> Result<
             let shown = format_reply(&shown);
             let wanted = format_reply(&wanted);
             let reply = format_reply(&reply);
-            return fault(format!("{shown}: wanted {wanted:.200}, found {reply:.200}"));
+            return fail_with(format!("{shown}: wanted {wanted:.200}, found {reply:.200}"));
         }
     }
     Ok(commands)
 }
 
 /// Returns the path of the `redis-server` binary for the configured model.
-pub fn redis_server_path(programs: &Programs, configuration: &Configuration) -> PathBuf {
+pub fn redis_server_path(programs: &BinaryDirs, configuration: &Configuration) -> PathBuf {
     let model = programs.models.iter().find(|model| model.0 == configuration.choice("model"));
     model.expect("a directory for each model").1.join("redis-server")
 }
 
 /// Waits until the replica at `port` has loaded a snapshot.
-pub fn await_link(port: u16) -> Result {
+pub fn wait_for_initial_sync(port: u16) -> Result {
     eventually("the link of a replica", || Ok(info(port, "master_link_status")? == "up"))
 }
 

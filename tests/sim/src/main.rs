@@ -15,7 +15,7 @@ use std::process::ExitCode;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use aryavarth::planted::PlantedBug;
-use aryavarth_sim::simulation::{Events, Outcome, run, run_large};
+use aryavarth_sim::simulation::{Outcome, TraceMode, run, run_large_cluster};
 use clap::Parser;
 use parking_lot::Mutex;
 
@@ -67,7 +67,7 @@ fn bug(text: &str) -> Result<PlantedBug, String> {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let seeds = arguments.seed.map_or(arguments.seeds.clone(), |seed| seed..seed + 1);
-    let events = if arguments.print { Events::Printed } else { Events::Hashed };
+    let events = if arguments.print { TraceMode::Printed } else { TraceMode::Hashed };
     if arguments.print {
         let nodes = tracing_subscriber::fmt().with_target(false).without_time();
         nodes.with_ansi(false).with_writer(std::io::stderr).init();
@@ -83,7 +83,9 @@ fn main() -> ExitCode {
                         return;
                     }
                     let outcome = match arguments.nodes {
-                        Some(nodes) => run_large(seed, nodes, events, |phase| println!("{phase}")),
+                        Some(nodes) => {
+                            run_large_cluster(seed, nodes, events, |phase| println!("{phase}"))
+                        }
                         None => run(seed, arguments.bug, events),
                     };
                     report(&outcome, &arguments);

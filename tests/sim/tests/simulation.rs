@@ -7,13 +7,15 @@ use std::io::Write;
 use std::process::Command;
 
 use aryavarth::planted::PlantedBug;
-use aryavarth_sim::simulation::{Events, FIRST_COLD_SEED, FIRST_REPLICATED_SEED, Outcome, run};
+use aryavarth_sim::simulation::{
+    FIRST_LOW_MEMORY_SEED, FIRST_REPLICATED_SEED, Outcome, TraceMode, run,
+};
 
 /// `.ci/run` already runs all seeds below this number without a planted bug.
 const CLEAN_SEEDS: u64 = 64;
 
 fn clean(seed: u64) -> Outcome {
-    let outcome = run(seed, None, Events::Hashed);
+    let outcome = run(seed, None, TraceMode::Hashed);
     assert_eq!(outcome.violation, None, "seed {seed}");
     outcome
 }
@@ -58,8 +60,8 @@ fn a_replicated_server_is_linearizable_under_further_seeds() {
 
 #[test]
 fn nodes_with_little_memory_are_linearizable() {
-    let first = clean(FIRST_COLD_SEED);
-    assert_eq!(first.trace, clean(FIRST_COLD_SEED).trace);
+    let first = clean(FIRST_LOW_MEMORY_SEED);
+    assert_eq!(first.trace, clean(FIRST_LOW_MEMORY_SEED).trace);
     assert!(first.calls.1 > 10);
 }
 
@@ -104,7 +106,7 @@ fn bound(bug: PlantedBug) -> u64 {
 fn find(bug: PlantedBug, last: u64) -> (u64, String) {
     let mut seeds = [last].into_iter().chain((0..bound(bug)).filter(|seed| *seed != last));
     let found =
-        seeds.find_map(|seed| Some((seed, run(seed, Some(bug), Events::Hashed).violation?)));
+        seeds.find_map(|seed| Some((seed, run(seed, Some(bug), TraceMode::Hashed).violation?)));
     let Some((seed, violation)) = found else {
         panic!("{bug:?} is not found within {} seeds", bound(bug));
     };

@@ -87,7 +87,7 @@ impl Connection {
 
     /// Sends encoded requests while concurrently reading `replies` replies, because both may exceed
     /// the socket buffers.
-    pub fn exchange(&mut self, requests: &[u8], replies: usize) -> Vec<Reply> {
+    pub fn send_and_receive(&mut self, requests: &[u8], replies: usize) -> Vec<Reply> {
         let mut writer = self.input.get_ref().try_clone().unwrap();
         std::thread::scope(|scope| {
             scope.spawn(move || writer.write_all(requests).unwrap());

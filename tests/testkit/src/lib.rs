@@ -41,7 +41,7 @@ pub use ports::{free_port, is_port_free};
 pub use process::{Log, Process, binary_path, send_signal};
 pub use reply::{Reply, encode_request, take_reply};
 pub use server::TestServer;
-pub use wait::{TIMEOUT, eventually, eventually_some, poll};
+pub use wait::{TIMEOUT, eventually, poll, wait_for_value};
 pub use watch::{
-    assert_panic_ends_program, check_processes, exit_on_panic_in, exit_on_server_panic,
+    assert_panic_exits_process, check_processes, exit_on_panic_if, exit_on_server_panic,
 };

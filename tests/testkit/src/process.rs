@@ -90,7 +90,7 @@ impl Process {
         reader.seek(SeekFrom::End(0))?;
         let child =
             command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output).spawn()?;
-        Ok(Process(ProcessMonitor::begin(child, reader)))
+        Ok(Process(ProcessMonitor::start(child, reader)))
     }
 
     pub fn id(&self) -> u32 {
@@ -102,7 +102,7 @@ impl Process {
     /// The server logs asynchronously, so a reply can arrive before the log line for its command.
     /// The queue is known to be empty once the log writer thread is asleep. Returns immediately on
     /// systems without `/proc`.
-    pub(crate) fn await_queued_log_lines(&self) {
+    pub(crate) fn wait_for_log_flush(&self) {
         let Ok(threads) = std::fs::read_dir(format!("/proc/{}/task", self.id())) else { return };
         for thread in threads.flatten() {
             let is_writing = || {
@@ -121,7 +121,7 @@ impl Process {
         self.0.lock().may_exit = true;
     }
 
-    pub fn forbid_exit(&self) {
+    pub fn expect_no_exit(&self) {
         self.0.lock().may_exit = false;
     }
 
@@ -139,7 +139,7 @@ impl Process {
 
     /// Returns the exit status, or `None` if the process is still running.
     pub fn status(&self) -> Option<ExitStatus> {
-        self.0.lock().check()
+        self.0.lock().poll_exit_status()
     }
 
     /// Waits until `is_ready` returns true. Panics with the server's log if the process exits or

@@ -134,7 +134,7 @@ impl TestServer {
 
     pub fn log(&self) -> Log {
         if let Some(process) = &self.process {
-            process.await_queued_log_lines();
+            process.wait_for_log_flush();
         }
         Log(self.path().join("log"))
     }

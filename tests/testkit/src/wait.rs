@@ -27,7 +27,7 @@ pub fn poll<T>(timeout: Duration, mut find: impl FnMut() -> Option<T>) -> Option
 
 /// Waits until `find` returns a value. Panics with `what` after [`TIMEOUT`].
 #[track_caller]
-pub fn eventually_some<T>(what: &str, find: impl FnMut() -> Option<T>) -> T {
+pub fn wait_for_value<T>(what: &str, find: impl FnMut() -> Option<T>) -> T {
     let Some(found) = poll(TIMEOUT, find) else { panic!("timeout: {what}") };
     found
 }
@@ -35,5 +35,5 @@ pub fn eventually_some<T>(what: &str, find: impl FnMut() -> Option<T>) -> T {
 /// Waits until a condition holds. Panics with `what` after [`TIMEOUT`].
 #[track_caller]
 pub fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
-    eventually_some(what, || holds().then_some(()));
+    wait_for_value(what, || holds().then_some(()));
 }

@@ -38,7 +38,7 @@ pub(crate) struct MonitoredProcess {
 
 impl ProcessMonitor {
     /// Starts monitoring `child`. `log` must be positioned at the start of the child's output.
-    pub fn begin(child: Child, log: File) -> Arc<ProcessMonitor> {
+    pub fn start(child: Child, log: File) -> Arc<ProcessMonitor> {
         let watched = MonitoredProcess { child, may_exit: false, log, output: Vec::new() };
         let watch = Arc::new(ProcessMonitor(Mutex::new(watched)));
         STARTED.with_borrow_mut(|started| {
@@ -56,7 +56,7 @@ impl ProcessMonitor {
 impl MonitoredProcess {
     /// Returns the exit status of the process, or `None` if it is still running. Panics if the
     /// process has failed.
-    pub fn check(&mut self) -> Option<ExitStatus> {
+    pub fn poll_exit_status(&mut self) -> Option<ExitStatus> {
         let status = self.child.try_wait().unwrap();
         let Some(fault) = self.fault(status) else { return status };
         let end = last_lines(&String::from_utf8_lossy(&self.output));
@@ -88,14 +88,14 @@ impl MonitoredProcess {
             // a different status.
             self.may_exit |= self.child.wait().unwrap().signal() == Some(Signal::KILL.as_raw());
         }
-        self.check();
+        self.poll_exit_status();
     }
 }
 
 /// Panics if any process started by this thread has failed.
 pub fn check_processes() {
     for watch in STARTED.with_borrow(Vec::clone).iter().filter_map(Weak::upgrade) {
-        watch.lock().check();
+        watch.lock().poll_exit_status();
     }
 }
 
@@ -103,7 +103,7 @@ pub fn check_processes() {
 /// a real server. Otherwise it could go unnoticed, because many of these threads are never joined
 /// and the async runtime ignores panics in tasks.
 pub fn exit_on_server_panic() {
-    exit_on_panic_in(|| {
+    exit_on_panic_if(|| {
         std::thread::current().name().is_some_and(|it| it.starts_with("aryavarth-"))
     });
 }
@@ -111,7 +111,7 @@ pub fn exit_on_server_panic() {
 /// Installs a panic hook like [`exit_on_server_panic`], for nodes that share a thread with their
 /// test. `is_server` returns whether the panicking code belongs to a node. Only the first call in a
 /// program has an effect.
-pub fn exit_on_panic_in(is_server: fn() -> bool) {
+pub fn exit_on_panic_if(is_server: fn() -> bool) {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         let default = std::panic::take_hook();
@@ -129,9 +129,9 @@ pub fn exit_on_panic_in(is_server: fn() -> bool) {
     });
 }
 
-/// Verifies that a test harness has called [`exit_on_panic_in`]. The calling test, named `test`, is
+/// Verifies that a test harness has called [`exit_on_panic_if`]. The calling test, named `test`, is
 /// run again in a child process, where `plant` must make a node panic with the message `planted`.
-pub fn assert_panic_ends_program(test: &str, plant: impl FnOnce()) {
+pub fn assert_panic_exits_process(test: &str, plant: impl FnOnce()) {
     const CHILD: &str = "TEST_PLANTS_PANIC";
     if std::env::var_os(CHILD).is_some() {
         return plant();

@@ -15,7 +15,7 @@
 //!
 //! # Invariants
 //! - Contained work modifies only state that its caller discards or rolls back after an error.
-//! - Contained work reads records and modifies the write path only through [`without_containment`].
+//! - Contained work reads records and modifies the write path only through [`without_panic_containment`].
 //! - A panic in the store's own code is never contained, regardless of the caller.
 
 #[cfg(feature = "simulation")]
@@ -36,7 +36,7 @@ pub use self::reports::{PanicReport, contained_panic_count};
 pub struct Panicked;
 
 /// Source paths of the code whose state is shared by all clients. A panic there is always fatal, so
-/// its simple getters can be called without [`without_containment`].
+/// its simple getters can be called without [`without_panic_containment`].
 const STORE: &[&str] = &[
     "crates/engine/",
     "crates/redis/write-path/",
@@ -81,7 +81,7 @@ pub fn contain_panic<R>(subject: impl Display, work: impl FnOnce() -> R) -> Resu
     let outcome = catch_unwind(AssertUnwindSafe(|| {
         let result = work();
         #[cfg(feature = "simulation")]
-        planted::panic_if_planted(&subject);
+        planted::maybe_inject_panic(&subject);
         result
     }));
     match (outcome, enter(outer)) {
@@ -111,36 +111,36 @@ fn failure(subject: &dyn Display, panic: Option<Box<dyn Any + Send>>, state: Sta
 /// Runs `call` with panic containment disabled, so that a panic terminates the process. Code
 /// running under `contain_panic` uses this when it calls back into the server.
 #[inline(always)]
-pub fn without_containment<R>(call: impl FnOnce() -> R) -> R {
-    uncontained_read(|_| call())
+pub fn without_panic_containment<R>(call: impl FnOnce() -> R) -> R {
+    read_without_containment(|_| call())
 }
 
-/// Runs `read` with panic containment disabled, like [`without_containment`]. If `read` passes a
-/// record to a callback, it can use its `CallerContainment` argument to enable containment again
+/// Runs `read` with panic containment disabled, like [`without_panic_containment`]. If `read` passes a
+/// record to a callback, it can use its `SavedContainmentState` argument to enable containment again
 /// for that callback.
 #[inline(always)]
-pub fn uncontained_read<R>(read: impl FnOnce(CallerContainment) -> R) -> R {
+pub fn read_without_containment<R>(read: impl FnOnce(SavedContainmentState) -> R) -> R {
     // If the read panics, the state stays `Fatal`, which tells `contain_panic` not to swallow the
     // panic.
     let outer = enter(State::Fatal);
     #[cfg(feature = "simulation")]
     if outer != State::Fatal {
-        planted::panic_if_planted(&"uncontained");
+        planted::maybe_inject_panic(&"uncontained");
     }
-    let result = read(CallerContainment(outer));
+    let result = read(SavedContainmentState(outer));
     enter(outer);
     result
 }
 
-/// The saved containment state of the code that called [`uncontained_read`].
+/// The saved containment state of the code that called [`read_without_containment`].
 #[derive(Clone, Copy)]
-pub struct CallerContainment(State);
+pub struct SavedContainmentState(State);
 
-impl CallerContainment {
+impl SavedContainmentState {
     /// Runs `part` in the saved containment state. A contained panic in `part` unwinds through the
     /// enclosing read.
     #[inline(always)]
-    pub fn run_in_caller_state<R>(self, part: impl FnOnce() -> R) -> R {
+    pub fn run_with_saved_state<R>(self, part: impl FnOnce() -> R) -> R {
         enter(self.0);
         let result = part();
         enter(State::Fatal);

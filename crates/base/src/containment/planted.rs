@@ -13,7 +13,7 @@ use std::sync::LazyLock;
 static FILE: LazyLock<Option<PathBuf>> =
     LazyLock::new(|| std::env::var_os("PLANTED_CONTAINED_PANICS").map(PathBuf::from));
 
-pub(crate) fn panic_if_planted(subject: &dyn Display) {
+pub(crate) fn maybe_inject_panic(subject: &dyn Display) {
     let Some(file) = &*FILE else { return };
     let lines = std::fs::read_to_string(file).unwrap_or_default();
     let subject = subject.to_string();

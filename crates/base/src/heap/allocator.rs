@@ -2,7 +2,7 @@
 
 use std::alloc::{GlobalAlloc, Layout, System};
 
-use super::meter::add;
+use super::meter::record_allocation;
 
 /// A wrapper around the system allocator that records every allocation and deallocation in the
 /// calling thread's balance.
@@ -20,7 +20,7 @@ fn footprint(size: usize) -> isize {
 unsafe impl GlobalAlloc for CountingAllocator {
     #[inline]
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        add(footprint(layout.size()));
+        record_allocation(footprint(layout.size()));
         // SAFETY: the caller upholds the contract of `GlobalAlloc::alloc`, which is all that
         // `System.alloc` requires.
         unsafe { System.alloc(layout) }
@@ -28,7 +28,7 @@ unsafe impl GlobalAlloc for CountingAllocator {
 
     #[inline]
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        add(footprint(layout.size()));
+        record_allocation(footprint(layout.size()));
         // SAFETY: the caller upholds the contract of `GlobalAlloc::alloc_zeroed`, which is all that
         // `System.alloc_zeroed` requires.
         unsafe { System.alloc_zeroed(layout) }
@@ -36,7 +36,7 @@ unsafe impl GlobalAlloc for CountingAllocator {
 
     #[inline]
     unsafe fn dealloc(&self, pointer: *mut u8, layout: Layout) {
-        add(footprint(layout.size()).wrapping_neg());
+        record_allocation(footprint(layout.size()).wrapping_neg());
         // SAFETY: the caller guarantees that `pointer` was allocated with `layout` by this
         // allocator, and therefore by `System`.
         unsafe { System.dealloc(pointer, layout) }
@@ -44,7 +44,7 @@ unsafe impl GlobalAlloc for CountingAllocator {
 
     #[inline]
     unsafe fn realloc(&self, pointer: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        add(footprint(size).wrapping_sub(footprint(layout.size())));
+        record_allocation(footprint(size).wrapping_sub(footprint(layout.size())));
         // SAFETY: the caller upholds the contract of `GlobalAlloc::realloc`, and every block of
         // this allocator comes from `System`.
         unsafe { System.realloc(pointer, layout, size) }

@@ -12,7 +12,7 @@ thread_local! {
 }
 
 #[inline(always)]
-pub(crate) fn add(bytes: isize) {
+pub(crate) fn record_allocation(bytes: isize) {
     BALANCE.with(|balance| balance.set(balance.get().wrapping_add(bytes)));
 }
 
@@ -31,16 +31,16 @@ impl HeapMeter {
 
     /// Returns the bytes allocated minus the bytes freed since the meter was started.
     #[inline(always)]
-    pub fn growth(&self) -> isize {
+    pub fn net_allocated_bytes(&self) -> isize {
         BALANCE.get().wrapping_sub(self.start)
     }
 
-    /// Returns the [`growth`](HeapMeter::growth) in bytes, resetting the meter to zero if the
+    /// Returns the [`net_allocated_bytes`](HeapMeter::net_allocated_bytes) in bytes, resetting the meter to zero if the
     /// growth is negative. Freeing memory that was allocated earlier or by another thread therefore
     /// does not offset later allocations.
     #[inline(always)]
     pub fn used_bytes(&mut self) -> usize {
-        let growth = self.growth();
+        let growth = self.net_allocated_bytes();
         if growth < 0 {
             self.start = self.start.wrapping_add(growth);
             return 0;
@@ -49,12 +49,12 @@ impl HeapMeter {
     }
 }
 
-/// Runs `work` and returns its result together with the heap [growth](HeapMeter::growth) it caused,
+/// Runs `work` and returns its result together with the heap [growth](HeapMeter::net_allocated_bytes) it caused,
 /// in bytes.
 #[inline]
-pub fn measure<R>(work: impl FnOnce() -> R) -> (R, isize) {
+pub fn measure_heap_growth<R>(work: impl FnOnce() -> R) -> (R, isize) {
     let meter = HeapMeter::start();
-    (work(), meter.growth())
+    (work(), meter.net_allocated_bytes())
 }
 
 /// Runs `work` without charging its allocations to the meters that are already running. Use this
@@ -69,7 +69,7 @@ pub fn run_unmetered<R>(work: impl FnOnce() -> R) -> R {
 /// but was never charged for, because it was allocated on another thread or without metering.
 #[inline]
 pub fn charge_to_current_thread(bytes: usize) {
-    add(bytes as isize);
+    record_allocation(bytes as isize);
 }
 
 /// A guard that exempts allocations from metering. When it is dropped, the heap growth since its
@@ -91,13 +91,13 @@ impl UnmeteredGuard {
     pub fn run_metered<R>(&self, work: impl FnOnce() -> R) -> R {
         self.forget();
         let result = work();
-        self.excepted.set(self.meter.growth());
+        self.excepted.set(self.meter.net_allocated_bytes());
         result
     }
 
     #[inline]
     fn forget(&self) {
-        add(self.excepted.get() - self.meter.growth());
+        record_allocation(self.excepted.get() - self.meter.net_allocated_bytes());
     }
 }
 

@@ -23,5 +23,5 @@ mod meter;
 
 pub use self::allocator::CountingAllocator;
 pub use self::meter::{
-    HeapMeter, UnmeteredGuard, charge_to_current_thread, measure, run_unmetered,
+    HeapMeter, UnmeteredGuard, charge_to_current_thread, measure_heap_growth, run_unmetered,
 };

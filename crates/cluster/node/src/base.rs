@@ -14,7 +14,7 @@ use crate::knowledge::ClusterStateCache;
 use crate::lifetime::ShutdownState;
 use crate::meta_client::MetaClient;
 use crate::meta_group::MetaGroup;
-use crate::own_heartbeats::Heartbeats;
+use crate::own_heartbeats::OutgoingHeartbeatState;
 use crate::peers::Peers;
 use crate::shared_clock::SharedClock;
 
@@ -31,7 +31,7 @@ pub(crate) struct BaseComponents {
     pub knowledge: Arc<ClusterStateCache>,
     pub peers: Arc<Peers>,
     pub meta: Arc<MetaGroup>,
-    pub heartbeats: Arc<Heartbeats>,
+    pub heartbeats: Arc<OutgoingHeartbeatState>,
     pub meta_client: Arc<MetaClient>,
     pub shared_clock: Arc<SharedClock>,
     pub health: Arc<LocalHealth>,

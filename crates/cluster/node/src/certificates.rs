@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 
-use crate::status::Problem;
+use crate::status::HealthProblem;
 
 /// The instruction shown to operators for reloading a server's certificates and cluster secret.
 pub(crate) const RELOAD: &str = "`systemctl reload aryavarth`, or SIGHUP";
@@ -27,7 +27,7 @@ pub enum CertificateFile {
 
 impl CertificateFile {
     /// Returns the name of the setting that specifies the path of this file.
-    pub fn setting(self) -> &'static str {
+    pub fn setting_name(self) -> &'static str {
         match self {
             CertificateFile::Server => "tls-cert-file",
             CertificateFile::ClientAuthorities => "tls-ca-cert-file",
@@ -56,8 +56,8 @@ impl ExpiringCertificate {
     }
 
     /// Describes the certificate and its remedy for an operator.
-    pub fn problem(&self) -> Problem {
-        let setting = self.file.setting();
+    pub fn to_problem(&self) -> HealthProblem {
+        let setting = self.file.setting_name();
         let expires = UNIX_EPOCH + Duration::from_secs(self.expires.min(LAST_DATE));
         let date = httpdate::fmt_http_date(expires);
         let verb = if self.has_expired { "expired" } else { "expires" };
@@ -67,7 +67,7 @@ impl ExpiringCertificate {
             }
             _ => "",
         };
-        Problem {
+        HealthProblem {
             what: format!("the certificate in {setting} {verb} on {date}"),
             action: Some(format!("renew it, and reload ({RELOAD}){caution}")),
         }

@@ -49,8 +49,8 @@ impl ClusterHandle {
     }
 
     /// Returns whether the node has no cluster and can bootstrap one with `CLUSTER INIT`.
-    pub fn awaits_init(&self) -> bool {
-        self.node.get().is_some_and(|node| node.awaits_init())
+    pub fn is_awaiting_init(&self) -> bool {
+        self.node.get().is_some_and(|node| node.is_awaiting_init())
     }
 
     /// Returns the running cluster member, or `None` if the node has not joined a cluster yet.
@@ -61,7 +61,7 @@ impl ClusterHandle {
     /// Returns whether `group` has a live leader, as far as this node knows.
     pub fn has_live_leader(&self, group: &Group) -> bool {
         let (leader, role) = {
-            let leadership = group.leadership();
+            let leadership = group.watch_leadership();
             let leadership = leadership.borrow();
             (leadership.leader.is_some(), leadership.role)
         };
@@ -74,7 +74,7 @@ impl ClusterHandle {
 
     /// Returns whether this node is a voter of a shard whose leader it cannot reach, although other
     /// nodes might.
-    pub fn is_cut_off_from_leader(&self, group: &Group) -> bool {
+    pub fn is_partitioned_from_leader(&self, group: &Group) -> bool {
         let view = self.views.latest_view();
         let replicas = view.topology.as_ref().and_then(|it| it.replicas(group.shard()));
         // Exclude replicas that are being removed, because they also stop receiving heartbeats.
@@ -85,30 +85,30 @@ impl ClusterHandle {
         // connections.
         let is_missed = |member: &Arc<Member>| {
             let leader = member.leader_of(group.shard());
-            leader.is_some_and(|leader| member.are_heartbeats_missed_by(leader))
+            leader.is_some_and(|leader| member.is_reported_missing_by(leader))
         };
         stays && (group.is_leader_silent() || self.member().is_some_and(is_missed))
     }
 
     /// Returns whether this node's `CLUSTER SLOTS` reply still lists it as the leader of a shard
     /// that it has handed over.
-    pub fn is_advertised_wrongly(&self) -> bool {
+    pub fn advertises_stale_leadership(&self) -> bool {
         let view = self.views.latest_view();
         let is_named =
             |shard: &ShardId| view.myself.is_some_and(|it| view.leaders.get(shard) == Some(&it));
-        let mut shards = self.shards.slots().map().into_iter().flat_map(|map| map.shards());
+        let mut shards = self.shards.slots().shard_map().into_iter().flat_map(|map| map.shards());
         shards.any(|shard| is_named(&shard) && self.shards.get(shard).lease().is_none())
     }
 
     /// Returns whether this node is lagging while some other node is fit to serve clients.
-    pub fn is_behind_others(&self) -> bool {
+    pub fn is_lagging_behind_peers(&self) -> bool {
         let Some(member) = self.member() else { return false };
         let view = self.views.latest_view();
         let is_behind = |node: NodeId| view.summary.behind.contains(&node.0);
         // Check the Raft groups first, because on a congested link their heartbeats may get through
         // when the cluster status does not.
         let has_fit_leader = |group: &Group| {
-            let leadership = group.leadership();
+            let leadership = group.watch_leadership();
             let leadership = leadership.borrow();
             leadership.leader.as_ref().is_some_and(|leader| !is_behind(leader.node))
         };
@@ -166,7 +166,7 @@ impl ClusterHandle {
 
     /// Returns a future that completes when corrupt records have been repaired or `limit` has
     /// passed. Returns `None` if there are no other nodes to repair from.
-    pub fn next_repair(&self, limit: Duration) -> Option<BoxedFuture<()>> {
+    pub fn wait_for_next_repair(&self, limit: Duration) -> Option<BoxedFuture<()>> {
         self.views.latest_view().topology.as_ref().filter(|it| it.nodes().len() > 1)?;
         let member = Arc::clone(self.member()?);
         // Spawn a task so that the result can be awaited from any thread.

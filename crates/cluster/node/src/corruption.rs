@@ -13,7 +13,7 @@ use crate::context::NodeContext;
 use crate::error::NodeError;
 use crate::files::identity_file::{IdentityFile, MembershipPhase, StoreContent, is_corrupt};
 use crate::knowledge::ClusterStateCache;
-use crate::knowledge::redundancy::{only_replica_message, shard_with_only_replica_on};
+use crate::knowledge::redundancy::{find_sole_replica_shard, sole_replica_error_message};
 
 /// Maximum number of corrupt regions queued for quarantine. Any others are found again by the next
 /// scrub.
@@ -48,19 +48,19 @@ impl CorruptionReports {
     pub(crate) fn report_failed_read(&self, error: &Error) {
         if error.is_corruption() {
             self.repairs.repair_now();
-        } else if error.is_unreadable() && !self.waits_to_be_replaced() {
+        } else if error.is_unreadable() && !self.is_awaiting_replacement() {
             // The I/O error may be transient, so run a scrub to find out.
             self.repairs.request_full_scrub();
         }
     }
 
     /// Returns whether this node is waiting to be replaced because of corruption.
-    pub(crate) fn waits_to_be_replaced(&self) -> bool {
+    pub(crate) fn is_awaiting_replacement(&self) -> bool {
         is_corrupt(&self.identity_file.lock())
     }
 
     /// Queues a corrupt region for quarantine. Returns whether it was newly added.
-    pub(crate) fn quarantine_later(&self, corruption: &Error) -> bool {
+    pub(crate) fn schedule_quarantine(&self, corruption: &Error) -> bool {
         let mut places = self.repairs.to_quarantine.lock();
         let is_new = places.len() < MAX_PENDING_QUARANTINES
             && places.iter().all(|known| known.place() != corruption.place())
@@ -94,8 +94,8 @@ impl CorruptionReports {
             return Err(NodeError::Refused("the setting `on-damage` forbids it".into()));
         }
         let topology = self.knowledge.topology().ok_or(NodeError::NoCluster)?;
-        if let Some(shard) = shard_with_only_replica_on(&topology, self.knowledge.id()) {
-            return Err(NodeError::Refused(only_replica_message(self.knowledge.id(), shard)));
+        if let Some(shard) = find_sole_replica_shard(&topology, self.knowledge.id()) {
+            return Err(NodeError::Refused(sole_replica_error_message(self.knowledge.id(), shard)));
         }
         let mut identity_file = self.identity_file.lock();
         let MembershipPhase::Member { cluster, node, shards, replicas } = identity_file.phase
@@ -113,7 +113,7 @@ impl CorruptionReports {
         Ok(Noted::Now)
     }
 
-    pub(crate) fn counts(&self) -> &RepairCounts {
+    pub(crate) fn repair_counts(&self) -> &RepairCounts {
         &self.repairs.counts
     }
 }
@@ -159,7 +159,7 @@ pub struct RepairCounts {
 }
 
 impl RepairCounts {
-    pub(crate) fn has_unrepaired(&self) -> bool {
+    pub(crate) fn has_unrepaired_records(&self) -> bool {
         self.unrepaired.load(Ordering::Relaxed) > 0
     }
 }

@@ -89,7 +89,7 @@ pub enum NodeError {
     /// The leader of the meta group cannot be reached. Try again.
     #[error(
         "the cluster has no leader: less than a majority of the {} can be reached",
-        Mode::for_current_process().choose("meta group", "nodes")
+        Mode::for_current_process().select_by_mode("meta group", "nodes")
     )]
     NoLeader,
     /// The node has not joined a cluster yet.
@@ -132,7 +132,7 @@ impl NodeError {
 
     /// Returns whether the stored topology is corrupt or has been overwritten, so that another copy
     /// is needed.
-    pub(crate) fn is_lost_topology(&self) -> bool {
+    pub(crate) fn is_topology_lost(&self) -> bool {
         match self {
             NodeError::Store(error) => error.is_corruption() || error.is_unreadable(),
             NodeError::OverwrittenTopology(_) => true,

@@ -16,7 +16,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::data_dir::DataDir;
 use crate::error::NodeError;
-use crate::messages::{PeerRequest, PeerResponse, decode, encode, retry_later};
+use crate::messages::{PeerRequest, PeerResponse, decode, encode, encode_retry_response};
 use crate::reserved::BACKUP_HISTORY_SETTING;
 
 const FILE: &str = "cluster.lost";
@@ -36,7 +36,10 @@ struct ExclusionFile {
 }
 
 /// Reads the excluded nodes from the file, ignoring a file that belongs to another cluster.
-pub(crate) fn read(data_dir: &DataDir, cluster: ClusterId) -> Result<NodeSet, NodeError> {
+pub(crate) fn read_excluded_nodes(
+    data_dir: &DataDir,
+    cluster: ClusterId,
+) -> Result<NodeSet, NodeError> {
     let Some(bytes) = data_dir.read(FILE)? else { return Ok(NodeSet::new()) };
     let written: ExclusionFile = serde_json::from_slice(&bytes).map_err(|error| {
         let detail =
@@ -47,15 +50,15 @@ pub(crate) fn read(data_dir: &DataDir, cluster: ClusterId) -> Result<NodeSet, No
 }
 
 /// Durably adds `nodes` to the set of excluded nodes.
-pub(crate) fn add(
+pub(crate) fn add_excluded_nodes(
     data_dir: &DataDir,
     cluster: ClusterId,
     node: &Node,
     mut nodes: BTreeSet<u64>,
 ) -> Result<(), NodeError> {
-    nodes.extend(ids(&node.roster().excluded()));
+    nodes.extend(raw_node_ids(&node.peer_registry().excluded_nodes()));
     write(data_dir, cluster, nodes.clone())?;
-    node.roster().exclude(nodes.into_iter().map(NodeId));
+    node.peer_registry().exclude(nodes.into_iter().map(NodeId));
     Ok(())
 }
 
@@ -73,9 +76,9 @@ pub(crate) fn record_own_exclusion(
     cluster: ClusterId,
     node: NodeId,
 ) -> NodeError {
-    let noted = read(data_dir, cluster).and_then(|mut nodes| {
+    let noted = read_excluded_nodes(data_dir, cluster).and_then(|mut nodes| {
         nodes.insert(node);
-        write(data_dir, cluster, ids(&nodes))
+        write(data_dir, cluster, raw_node_ids(&nodes))
     });
     if let Err(error) = noted {
         tracing::error!(%error, "failed to write {FILE}: do not start this node again");
@@ -86,7 +89,7 @@ pub(crate) fn record_own_exclusion(
 /// Returns whether `node` must shut down, given its own `topology` and the set `theirs` that
 /// another node has excluded.
 pub(crate) fn must_shut_down(node: NodeId, topology: &Topology, theirs: &BTreeSet<u64>) -> bool {
-    let own = ids(&excluded_nodes(topology));
+    let own = raw_node_ids(&excluded_nodes(topology));
     if own.is_subset(theirs) || own.is_superset(theirs) {
         return theirs.contains(&node.0);
     }
@@ -95,7 +98,7 @@ pub(crate) fn must_shut_down(node: NodeId, topology: &Topology, theirs: &BTreeSe
     (theirs.len(), theirs) < (own.len(), &own)
 }
 
-pub(crate) fn ids(nodes: &NodeSet) -> BTreeSet<u64> {
+pub(crate) fn raw_node_ids(nodes: &NodeSet) -> BTreeSet<u64> {
     nodes.iter().map(|node| node.0).collect()
 }
 
@@ -119,7 +122,7 @@ pub(crate) fn next_node_id(topology: &Topology) -> NodeId {
 
 /// Returns the topology changes that record this node's exclusions in the topology.
 pub(crate) fn exclusion_changes(node: &Node, topology: &Topology) -> Vec<TopologyChange> {
-    let excluded = &node.roster().excluded() | &excluded_nodes(topology);
+    let excluded = &node.peer_registry().excluded_nodes() | &excluded_nodes(topology);
     let set = |name: &str, value| TopologyChange::SetSetting {
         name: name.to_owned(),
         value: Some(value),
@@ -127,7 +130,7 @@ pub(crate) fn exclusion_changes(node: &Node, topology: &Topology) -> Vec<Topolog
     let ids: Vec<String> = excluded.iter().map(NodeId::to_string).collect();
     // Start a new backup history, because the old backups may contain writes that the survivors
     // lack and must be preserved.
-    let history = format!("{:016x}", digest((topology.cluster().0, &ids)));
+    let history = format!("{:016x}", digest((topology.cluster_id().0, &ids)));
     let mut changes = vec![set(SETTING, ids.join(" ")), set(BACKUP_HISTORY_SETTING, history)];
     let mut addresses = excluded_addresses(topology);
     addresses.extend(excluded.iter().filter_map(|id| Some(topology.node(*id)?.peer.to_string())));
@@ -141,7 +144,7 @@ pub(crate) fn exclusion_changes(node: &Node, topology: &Topology) -> Vec<Topolog
 
 /// Returns the topology changes that make a forked cluster forget earlier recoveries. A fork must
 /// neither contact the original cluster's lost nodes nor continue its backups.
-pub(crate) fn changes_of_fork() -> [TopologyChange; 4] {
+pub(crate) fn recovery_reset_changes() -> [TopologyChange; 4] {
     [SETTING, ADDRESSES_SETTING, ELSEWHERE_SETTING, BACKUP_HISTORY_SETTING]
         .map(|name| TopologyChange::SetSetting { name: name.to_owned(), value: None })
 }
@@ -165,6 +168,6 @@ pub(crate) fn rejection_response(node: NodeId, request: &[u8]) -> Bytes {
     match decode(request) {
         Some(PeerRequest::Heartbeat(_)) => encode(&PeerResponse::Excluded),
         Some(_) => encode(&PeerResponse::Refused(exclusion_message(node))),
-        None => retry_later(&exclusion_message(node)),
+        None => encode_retry_response(&exclusion_message(node)),
     }
 }

@@ -64,7 +64,7 @@ mod view;
 pub use aryavarth_topology::{StartupMode, status};
 
 pub use backup::shard_backup::{ShardBackup, ShardBackupError};
-pub use backup::store_backup::IncompleteCopy;
+pub use backup::store_backup::IncompleteCopyError;
 pub use certificates::{CertificateFile, ExpiringCertificate};
 pub use clustered::{ClusterHandle, LeadershipCounts};
 pub use context::NodeContext;
@@ -73,10 +73,12 @@ pub use error::NodeError;
 pub use files::identity_file::reject_cluster_directory;
 pub use health::assessment::LOST_MAJORITY_ADVICE;
 pub use host::{BoxedFuture, Host};
-pub use local_shards::{LocalShard, LocalShards, ServingAuthority};
+pub use local_shards::{LocalShard, LocalShards, ServingStatus};
 pub use member::Member;
-pub use messages::{AdminRequest, CLIENT_REQUESTS, SearchState, reason_to_retry, retry_later};
-pub use node::{ClusterNode, recover, runtime};
+pub use messages::{
+    AdminRequest, CLIENT_REQUESTS, SearchState, decode_retry_reason, encode_retry_response,
+};
+pub use node::{ClusterNode, build_runtime, recover};
 pub use options::{ClusterOptions, ClusterPolicy};
 pub use recovery::RecoverySummary;
 pub use recovery::fork::{ForkedCluster, ForkedNode, fork};

@@ -15,14 +15,14 @@ use std::time::Duration;
 
 use aryavarth_base::clock;
 use aryavarth_replication::{Group, Lease, RecordsLock, Role, Signal};
-use aryavarth_topology::{META_GROUP, NodeId, ShardCount, ShardId, ShardMap, Slot, Slots};
+use aryavarth_topology::{META_GROUP, NodeId, ShardCount, ShardId, ShardMap, Slot, SlotOwners};
 use parking_lot::RwLock;
 
 use crate::messages::ReplicaDivergence;
 
 /// Whether this node may serve a shard, and if not, which node can.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ServingAuthority {
+pub enum ServingStatus {
     /// This node is the leader, and no other node can be while the lease is valid.
     Leads(Lease),
     /// Either no leader is known, or this node is the leader but must not serve requests at this
@@ -74,32 +74,32 @@ impl LocalShard {
         self.route_changes.notify_change();
     }
 
-    pub fn authority(&self) -> ServingAuthority {
+    pub fn serving_status(&self) -> ServingStatus {
         let group = self.group.read();
-        let Some(group) = group.as_ref() else { return ServingAuthority::Absent };
+        let Some(group) = group.as_ref() else { return ServingStatus::Absent };
         if let Some(lease) = self.lease_of(group) {
-            return ServingAuthority::Leads(lease);
+            return ServingStatus::Leads(lease);
         }
-        let leadership = group.leadership();
+        let leadership = group.watch_leadership();
         let leadership = leadership.borrow();
         if leadership.role == Role::Stopped {
             // A stopped replica's knowledge of the leader is stale, so treat the replica as absent.
-            return ServingAuthority::Absent;
+            return ServingStatus::Absent;
         }
         match &leadership.leader {
             Some(leader) if leadership.role != Role::Leader && leader.node != group.node() => {
-                ServingAuthority::Elsewhere(leader.node)
+                ServingStatus::Elsewhere(leader.node)
             }
-            _ => ServingAuthority::Unsure,
+            _ => ServingStatus::Unsure,
         }
     }
 
     /// Returns whether this node's leadership in `term` has definitely ended.
     pub fn has_lost_leadership(&self, term: aryavarth::Term) -> bool {
-        match self.authority() {
-            ServingAuthority::Leads(lease) => lease.term != term,
-            ServingAuthority::Unsure => false,
-            ServingAuthority::Elsewhere(_) | ServingAuthority::Absent => true,
+        match self.serving_status() {
+            ServingStatus::Leads(lease) => lease.term != term,
+            ServingStatus::Unsure => false,
+            ServingStatus::Elsewhere(_) | ServingStatus::Absent => true,
         }
     }
 
@@ -120,9 +120,11 @@ impl LocalShard {
 
     /// Returns whether this node is the last known leader of the shard but cannot serve it at this
     /// time.
-    pub fn is_unavailable_leader(&self) -> bool {
+    pub fn is_leader_but_not_serving(&self) -> bool {
         let group = self.group.read();
-        group.as_ref().is_some_and(|group| self.lease_of(group).is_none() && group.is_last_leader())
+        group
+            .as_ref()
+            .is_some_and(|group| self.lease_of(group).is_none() && group.is_last_known_leader())
     }
 
     /// Records that this node may serve the shard as its leader in `term`.
@@ -136,7 +138,7 @@ impl LocalShard {
     /// term, even if it does not currently hold a lease.
     pub fn is_ready(&self) -> bool {
         let ready = self.ready.load(Ordering::Acquire);
-        let in_term = |group: Group| group.leadership().borrow().term.0 == ready;
+        let in_term = |group: Group| group.watch_leadership().borrow().term.0 == ready;
         ready > 0 && self.group().is_some_and(in_term)
     }
 
@@ -153,7 +155,7 @@ impl LocalShard {
 
     /// Records that this replica contains every write that the leader had acknowledged at `as_of`.
     /// The record is valid as long as the replica's snapshot count stays at `snapshots`.
-    pub fn mark_fresh(&self, as_of: Duration, snapshots: u64) {
+    pub fn record_caught_up(&self, as_of: Duration, snapshots: u64) {
         let mut fresh = self.fresh.write();
         if fresh.is_none_or(|fresh| (fresh.snapshots, fresh.as_of) < (snapshots, as_of)) {
             *fresh = Some(Fresh { as_of, snapshots });
@@ -165,7 +167,8 @@ impl LocalShard {
         let fresh = (*self.fresh.read()).filter(|_| !self.is_divergent())?;
         let group = self.group.read();
         let snapshots = group.as_ref().map_or(Some(0), Group::snapshot_count);
-        (Some(fresh.snapshots) == snapshots).then(|| clock::monotonic().saturating_sub(fresh.as_of))
+        (Some(fresh.snapshots) == snapshots)
+            .then(|| clock::monotonic_now().saturating_sub(fresh.as_of))
     }
 
     /// Returns whether this replica was found to differ from the majority, in which case it must
@@ -175,7 +178,7 @@ impl LocalShard {
         self.odd.load(Ordering::Acquire)
     }
 
-    pub(crate) fn record_difference(&self, difference: Option<ReplicaDivergence>) {
+    pub(crate) fn set_divergence(&self, difference: Option<ReplicaDivergence>) {
         let is_odd = difference == Some(ReplicaDivergence::Odd);
         if self.odd.swap(is_odd, Ordering::Release) != is_odd {
             self.route_changes.notify_change();
@@ -233,7 +236,7 @@ pub struct LocalShards {
     /// The shards, indexed by number with the meta group first. The table has the maximum size,
     /// because the actual count is only known after joining a cluster.
     shards: Box<[LocalShard]>,
-    slots: Arc<Slots>,
+    slots: Arc<SlotOwners>,
     /// For each slot range, the number of commands that this node has executed as the leader.
     commands: Box<[AtomicU64]>,
     /// For each slot range, whether a command has been executed since the flag was last cleared.
@@ -263,21 +266,21 @@ impl LocalShards {
 
     /// Returns the signal that is raised whenever a request waiting for a leader may have become
     /// routable.
-    pub fn route_changes(&self) -> &Arc<Signal> {
+    pub fn route_change_signal(&self) -> &Arc<Signal> {
         &self.get(META_GROUP).route_changes
     }
 
     /// Returns the mapping from slots to the shards that own them.
     #[inline]
-    pub fn slots(&self) -> &Arc<Slots> {
+    pub fn slots(&self) -> &Arc<SlotOwners> {
         &self.slots
     }
 
     /// Counts a command on `slot` towards the load of its shard.
     #[inline]
     pub fn count_command(&self, slot: Slot) {
-        if let Some(ranges) = self.slots.most() {
-            let range = usize::from(ranges.range_of(slot).0);
+        if let Some(ranges) = self.slots.max_shards() {
+            let range = usize::from(ranges.range_for_slot(slot).0);
             self.commands[range].fetch_add(1, Ordering::Relaxed);
             if !self.used[range].load(Ordering::Relaxed) {
                 self.used[range].store(true, Ordering::Relaxed);
@@ -287,7 +290,7 @@ impl LocalShards {
 
     /// Returns the slot ranges in which a command has been executed since the last call.
     pub(crate) fn take_active_ranges(&self) -> impl Iterator<Item = ShardId> + '_ {
-        let ranges = (0..=self.slots.most().map_or(0, |most| most.get())).map(ShardId);
+        let ranges = (0..=self.slots.max_shards().map_or(0, |most| most.get())).map(ShardId);
         ranges.filter(|range| {
             let used = &self.used[usize::from(range.0)];
             used.load(Ordering::Relaxed) && used.swap(false, Ordering::Relaxed)
@@ -300,15 +303,15 @@ impl LocalShards {
     }
 
     /// Returns the shards that this node currently leads, excluding the meta group.
-    pub fn led_shards(&self) -> impl Iterator<Item = ShardId> + '_ {
-        let shards = self.slots.map().into_iter().flat_map(ShardMap::shards);
+    pub fn locally_led_shards(&self) -> impl Iterator<Item = ShardId> + '_ {
+        let shards = self.slots.shard_map().into_iter().flat_map(ShardMap::shards);
         shards.filter(|shard| self.get(*shard).lease().is_some())
     }
 
     /// Returns the numbers of the shards whose local replicas have
     /// [diverged](LocalShard::is_divergent) from the majority.
     pub(crate) fn divergent_shards(&self) -> impl Iterator<Item = u16> + '_ {
-        let most = self.slots.most().map_or(0, |most| most.get());
+        let most = self.slots.max_shards().map_or(0, |most| most.get());
         (META_GROUP.0..=most).filter(|number| self.get(ShardId(*number)).is_divergent())
     }
 
@@ -329,18 +332,18 @@ mod tests {
         let local = shards.get(ShardId(2));
         local.pause_writes();
         local.suspend();
-        local.record_difference(Some(ReplicaDivergence::Odd));
+        local.set_divergence(Some(ReplicaDivergence::Odd));
         let ends: [fn(&LocalShard); 5] = [
             LocalShard::resume_writes,
             LocalShard::unsuspend,
             |it| it.mark_ready(1),
-            |it| it.record_difference(None),
+            |it| it.set_divergence(None),
             |it| it.set_group(None),
         ];
         for end in ends {
-            let seen = shards.route_changes().change_count();
+            let seen = shards.route_change_signal().change_count();
             end(local);
-            assert!(shards.route_changes().has_changed(seen));
+            assert!(shards.route_change_signal().has_changed(seen));
         }
     }
 
@@ -348,9 +351,9 @@ mod tests {
     fn a_replica_that_is_rebuilt_is_not_fresh() {
         let local = LocalShard::default();
         assert_eq!(local.staleness(), None);
-        local.mark_fresh(clock::monotonic(), 0);
+        local.record_caught_up(clock::monotonic_now(), 0);
         assert!(local.staleness().is_some());
-        local.mark_fresh(clock::monotonic(), 1);
+        local.record_caught_up(clock::monotonic_now(), 1);
         assert_eq!(local.staleness(), None, "it is of a group that had a snapshot");
         local.set_group(None);
         assert_eq!(local.staleness(), None);

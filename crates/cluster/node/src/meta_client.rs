@@ -11,9 +11,9 @@ use tokio::time::Instant;
 use crate::error::NodeError;
 use crate::host::BoxedFuture;
 use crate::knowledge::ClusterStateCache;
-use crate::messages::{PeerRequest, PeerResponse, reason};
+use crate::messages::{PeerRequest, PeerResponse, message_without_retry_hint};
 use crate::meta_group::MetaGroup;
-use crate::own_heartbeats::Heartbeats;
+use crate::own_heartbeats::OutgoingHeartbeatState;
 use crate::peers::Peers;
 use crate::timeouts::MAJORITY_TIMEOUT;
 
@@ -25,7 +25,7 @@ const MAX_LEADERS: usize = 4;
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Answers the requests that this node sends to itself.
-pub(crate) trait Responder: Send + Sync {
+pub(crate) trait LocalRequestHandler: Send + Sync {
     fn respond(self: Arc<Self>, question: PeerRequest) -> BoxedFuture<PeerResponse>;
 }
 
@@ -33,8 +33,8 @@ pub(crate) struct MetaClient {
     knowledge: Arc<ClusterStateCache>,
     peers: Arc<Peers>,
     meta: Arc<MetaGroup>,
-    heartbeats: Arc<Heartbeats>,
-    responder: OnceLock<Weak<dyn Responder>>,
+    heartbeats: Arc<OutgoingHeartbeatState>,
+    responder: OnceLock<Weak<dyn LocalRequestHandler>>,
 }
 
 impl MetaClient {
@@ -42,7 +42,7 @@ impl MetaClient {
         knowledge: &Arc<ClusterStateCache>,
         peers: &Arc<Peers>,
         meta: &Arc<MetaGroup>,
-        heartbeats: &Arc<Heartbeats>,
+        heartbeats: &Arc<OutgoingHeartbeatState>,
     ) -> MetaClient {
         MetaClient {
             knowledge: Arc::clone(knowledge),
@@ -53,7 +53,7 @@ impl MetaClient {
         }
     }
 
-    pub(crate) fn set_responder(&self, responder: Weak<dyn Responder>) {
+    pub(crate) fn set_local_handler(&self, responder: Weak<dyn LocalRequestHandler>) {
         // Setting the responder cannot fail, because this method is called only once.
         let _ = self.responder.set(responder);
     }
@@ -98,9 +98,10 @@ impl MetaClient {
         match self.knowledge.leader_of(META_GROUP) {
             Some(leader) if leader != self.knowledge.id() => {
                 let answer = self.peers.send_request(leader, question, MAJORITY_TIMEOUT).await;
-                answer.unwrap_or_else(|error| PeerResponse::Later(reason(&error)))
+                answer
+                    .unwrap_or_else(|error| PeerResponse::Later(message_without_retry_hint(&error)))
             }
-            _ => PeerResponse::Later(reason(&NodeError::NoLeader)),
+            _ => PeerResponse::Later(message_without_retry_hint(&NodeError::NoLeader)),
         }
     }
 

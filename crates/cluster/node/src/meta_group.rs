@@ -13,7 +13,7 @@
 use std::sync::Arc;
 
 use aryavarth::{KvStore, WriteBatch};
-use aryavarth_replication::{EntryIndex, Error, Group, Node, PeerRegistry, ProposalBasis};
+use aryavarth_replication::{EntryIndex, Error, Group, Node, PeerRegistry, ProposalPrecondition};
 use aryavarth_topology::reserved::{FUNCTIONS_SETTING, REPLACEMENT_SETTING, SHARED_SETTING};
 use aryavarth_topology::{
     ApplyOutcome, BalanceMetric, META_GROUP, Mode, NodeId, NodeSet, Topology, TopologyChange,
@@ -25,7 +25,7 @@ use crate::context::NodeContext;
 use crate::error::NodeError;
 use crate::files::saved_topology;
 use crate::files::version_file::VersionFile;
-use crate::knowledge::{ClusterStateCache, KnownState, is_removed};
+use crate::knowledge::{ClusterStateCache, KnownClusterState, is_removed};
 use crate::messages::PeerRequest;
 use crate::peers::Peers;
 use crate::tasks::{join_tasks, spawn};
@@ -107,19 +107,19 @@ impl MetaGroup {
             }
             let gone = known.topology.iter().flat_map(|old| old.nodes()).map(|node| node.id);
             let gone: Vec<NodeId> = gone.filter(|id| topology.node(*id).is_none()).collect();
-            gone.into_iter().for_each(|id| self.node.roster().forget(id));
+            gone.into_iter().for_each(|id| self.node.peer_registry().forget(id));
             known.last_seen.retain(|node| topology.node(node).is_some());
             match &known.topology {
                 // Update only new or moved nodes, because the roster may hold an address that is
                 // newer than the topology's.
-                Some(old) => update_roster(self.node.roster(), &known, old, &topology),
-                None => populate_roster(self.node.roster(), &topology),
+                Some(old) => update_roster(self.node.peer_registry(), &known, old, &topology),
+                None => populate_peer_registry(self.node.peer_registry(), &topology),
             }
             known.noted.retain(|node, _| topology.node(*node).is_some());
             for node in topology.nodes() {
                 known.noted.entry(node.id).or_insert_with(Instant::now);
             }
-            self.context.shards.slots().open(topology.shards().shards());
+            self.context.shards.slots().add_shards(topology.shards().shards());
             known.topology = Some(Arc::clone(&topology));
             self.knowledge.publish(&known);
             // Write while holding the lock, so that an older topology cannot overwrite a newer one.
@@ -180,7 +180,8 @@ impl MetaGroup {
             // Propose in a separate task that holds the lock, so that the next change sees this one
             // even if the caller is cancelled.
             let proposed = spawn(async move {
-                let outcome = group.propose(Arc::new(batch), ProposalBasis::Term(lease.term)).await;
+                let outcome =
+                    group.propose(Arc::new(batch), ProposalPrecondition::Term(lease.term)).await;
                 drop(changing);
                 outcome
             });
@@ -242,7 +243,7 @@ impl MetaGroup {
 
     /// Returns whether this node's topology is known to include every change committed before the
     /// node started.
-    pub fn confirm_topology(&self) -> bool {
+    pub fn check_topology_current(&self) -> bool {
         // The stored topology is current if this node holds the leader lease, because it has then
         // applied every acknowledged entry.
         if self.is_local_leader()
@@ -267,7 +268,7 @@ impl MetaGroup {
 }
 
 /// Registers every node of `topology` in the roster, with its incarnation and peer address.
-pub(crate) fn populate_roster(roster: &PeerRegistry, topology: &Topology) {
+pub(crate) fn populate_peer_registry(roster: &PeerRegistry, topology: &Topology) {
     roster.exclude(exclusion::excluded_nodes(topology));
     roster.set_voters(meta_voters(topology));
     for node in topology.nodes() {
@@ -277,7 +278,7 @@ pub(crate) fn populate_roster(roster: &PeerRegistry, topology: &Topology) {
 }
 
 /// Updates the roster for the nodes that are new or have moved.
-fn update_roster(roster: &PeerRegistry, known: &KnownState, old: &Topology, new: &Topology) {
+fn update_roster(roster: &PeerRegistry, known: &KnownClusterState, old: &Topology, new: &Topology) {
     roster.exclude(exclusion::excluded_nodes(new));
     roster.set_voters(meta_voters(new));
     for node in new.nodes() {

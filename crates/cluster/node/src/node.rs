@@ -20,7 +20,7 @@ use std::time::Duration;
 
 use aryavarth::KvStore;
 use aryavarth_replication::ProbeListener;
-use aryavarth_topology::shared::ProfileGroup;
+use aryavarth_topology::shared::ConfigProfileGroup;
 use aryavarth_topology::{ClusterId, NodeId, ReplicationFactor, Sharding, Topology};
 use parking_lot::Mutex;
 use tokio::runtime::{Handle, Runtime};
@@ -33,7 +33,7 @@ use crate::files::identity_file::{IdentityFile, MembershipPhase};
 use crate::host::Host;
 use crate::local_shards::LocalShards;
 use crate::member::Member;
-use crate::membership::joining::{self, ContactListState, JoinContacts};
+use crate::membership::joining::{self, AddContactOutcome, JoinContacts};
 use crate::membership::waiting::{InitRequest, MembershipWaitOutcome, MembershipWaiter};
 use crate::messages::{AdminRequest, WaitingNode};
 use crate::options::ClusterOptions;
@@ -84,7 +84,7 @@ fn threads() -> usize {
 }
 
 /// Builds the Tokio runtime that runs replication and the node's other cluster tasks.
-pub fn runtime() -> Result<Runtime, NodeError> {
+pub fn build_runtime() -> Result<Runtime, NodeError> {
     tokio::runtime::Builder::new_multi_thread()
         .worker_threads(threads())
         .thread_name("aryavarth-raft")
@@ -161,7 +161,7 @@ impl ClusterNode {
             (
                 Some(identity_file @ IdentityFile { phase: MembershipPhase::Founding { .. }, .. }),
                 start,
-            ) => self.bootstrap(identity_file, start.contacts()).await,
+            ) => self.bootstrap(identity_file, start.seed_addresses()).await,
             (
                 Some(IdentityFile { phase: MembershipPhase::Joining, .. }),
                 StartupMode::Found { .. },
@@ -169,7 +169,7 @@ impl ClusterNode {
             (
                 None | Some(IdentityFile { phase: MembershipPhase::Joining, .. }),
                 StartupMode::Join { member },
-            ) => self.meet(member),
+            ) => self.start_joining(member),
             (
                 None | Some(IdentityFile { phase: MembershipPhase::Joining, .. }),
                 StartupMode::Listed { nodes },
@@ -201,7 +201,7 @@ impl ClusterNode {
                     );
                 }
                 let member = Member::start(self.context.clone(), identity_file, None).await?;
-                self.become_member(member, start.contacts());
+                self.become_member(member, start.seed_addresses());
                 Ok(())
             }
         }
@@ -248,7 +248,7 @@ impl ClusterNode {
     /// # Errors
     /// Returns [`NodeError::NotNow`] if the node already belongs to a cluster or its store contains
     /// keys.
-    pub fn meet(self: &Arc<Self>, member: String) -> Result<(), NodeError> {
+    pub fn start_joining(self: &Arc<Self>, member: String) -> Result<(), NodeError> {
         let directory = self.context.options.data_dir.directory().to_owned();
         if self.member.get().is_some() {
             let detail = "it belongs to a cluster already";
@@ -259,7 +259,7 @@ impl ClusterNode {
                           cluster keeps its keys (`aryavarth cluster init`); take an empty directory";
             return Err(NodeError::NotNow { directory, detail });
         }
-        if self.contacts.add(member) == ContactListState::First {
+        if self.contacts.add(member) == AddContactOutcome::First {
             // Pass a closed channel, because bootstrap requests are only sent to a node that has a
             // list of all nodes.
             self.begin_waiting(mpsc::channel(1).1);
@@ -347,7 +347,7 @@ impl ClusterNode {
         };
         match MembershipWaiter::new(options, &self.contacts, state).run(requests).await? {
             MembershipWaitOutcome::Admitted(welcome) => {
-                let write = || joining::write_files(data_dir, incarnation, &welcome);
+                let write = || joining::write_membership_files(data_dir, incarnation, &welcome);
                 let (identity_file, topology) = joining::retry_while_disk_full(write).await?;
                 let member =
                     Member::start(self.context.clone(), identity_file, Some(topology)).await?;
@@ -402,10 +402,10 @@ impl ClusterNode {
         factor: ReplicationFactor,
     ) -> Result<(), NodeError> {
         let options = &self.context.options;
-        // Adding this node as a contact prevents a second call, or `meet`, from starting another
+        // Adding this node as a contact prevents a second call, or `start_joining`, from starting another
         // bootstrap or join.
         if IdentityFile::read(&options.data_dir)?.is_some()
-            || self.contacts.add(options.peer.to_string()) != ContactListState::First
+            || self.contacts.add(options.peer.to_string()) != AddContactOutcome::First
         {
             let why = "this node belongs to a cluster, or has asked to join one";
             return Err(NodeError::Refused(why.to_owned()));
@@ -415,14 +415,15 @@ impl ClusterNode {
 
     /// Returns whether the node has no cluster yet and can bootstrap one with
     /// [`init`](ClusterNode::init).
-    pub fn awaits_init(&self) -> bool {
+    pub fn is_awaiting_init(&self) -> bool {
         self.member.get().is_none() && self.listed.get().is_some()
     }
 
     /// Returns the cluster member, or an error that tells the operator how to create or join a
     /// cluster.
-    fn member_or_advice(&self) -> Result<&Arc<Member>, NodeError> {
-        let advice = if self.awaits_init() { NodeError::AwaitsInit } else { NodeError::NoCluster };
+    fn require_member(&self) -> Result<&Arc<Member>, NodeError> {
+        let advice =
+            if self.is_awaiting_init() { NodeError::AwaitsInit } else { NodeError::NoCluster };
         self.member.get().ok_or(advice)
     }
 
@@ -458,14 +459,14 @@ impl ClusterNode {
 
     /// Executes an operator's request. Blocks until the request is in the meta group's log or, for
     /// quick operations, until it has completed.
-    pub fn request(&self, request: AdminRequest) -> Result<(), NodeError> {
+    pub fn execute_admin_request(&self, request: AdminRequest) -> Result<(), NodeError> {
         self.runtime_handle().block_on(self.send_admin_request(request))
     }
 
     /// Executes an operator's request. This is the asynchronous version of
-    /// [`request`](ClusterNode::request).
+    /// [`execute_admin_request`](ClusterNode::execute_admin_request).
     pub async fn send_admin_request(&self, request: AdminRequest) -> Result<(), NodeError> {
-        self.member_or_advice()?.send_admin_request(request).await
+        self.require_member()?.send_admin_request(request).await
     }
 
     /// Confirms that `node` has moved to the peer address `peer`, so that the members accept it
@@ -474,7 +475,7 @@ impl ClusterNode {
     /// # Errors
     /// Returns [`NodeError::Refused`] if the node is still running at another address.
     pub fn set_address(&self, node: NodeId, peer: SocketAddr) -> Result<(), NodeError> {
-        self.runtime_handle().block_on(self.member_or_advice()?.set_address(node, peer))
+        self.runtime_handle().block_on(self.require_member()?.set_address(node, peer))
     }
 
     /// Returns the cluster status as seen by the leader of the meta group, or by this node if there
@@ -484,12 +485,12 @@ impl ClusterNode {
     }
 
     pub(crate) async fn collect_status(&self) -> Result<ClusterStatus, NodeError> {
-        self.member_or_advice()?.status().await
+        self.require_member()?.status().await
     }
 
     /// Collects the settings and users of every node that `status` lists as reachable. Blocks the
     /// calling thread.
-    pub fn collect_config_profiles(&self, status: &ClusterStatus) -> Vec<ProfileGroup> {
+    pub fn collect_config_profiles(&self, status: &ClusterStatus) -> Vec<ConfigProfileGroup> {
         let collect = |member: &Arc<Member>| {
             self.runtime_handle().block_on(member.collect_config_profiles(status))
         };
@@ -498,8 +499,8 @@ impl ClusterNode {
 
     /// Fetches the topology from the leader of the meta group and applies it locally. Blocks the
     /// calling thread.
-    pub fn newest_topology(&self) -> Result<Arc<Topology>, NodeError> {
-        let member = self.member_or_advice()?;
+    pub fn fetch_latest_topology(&self) -> Result<Arc<Topology>, NodeError> {
+        let member = self.require_member()?;
         self.runtime_handle().block_on(member.fetch_topology())
     }
 }
@@ -512,5 +513,5 @@ impl ClusterNode {
 /// survivor can reach a lost node, or if the code belongs to a different plan. Other errors explain
 /// how to proceed.
 pub async fn recover(node: &ClusterNode, code: Option<&str>) -> Result<RecoverySummary, NodeError> {
-    node.member_or_advice()?.recover(code).await
+    node.require_member()?.recover(code).await
 }

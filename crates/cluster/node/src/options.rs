@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use aryavarth_replication::{Secret, Timing, Tls};
-use aryavarth_settings::{Config, OnCorruption, warn_if_public};
+use aryavarth_settings::{Config, OnCorruption, warn_if_world_readable};
 use aryavarth_topology::{Address, ClusterVersion, Mode, SplitLimits, UsageHistory, Zone};
 
 use crate::data_dir::DataDir;
@@ -121,7 +121,7 @@ impl ClusterOptions {
             zone: config.zone.clone(),
             secret,
             tls,
-            timing: Timing::scaled_to(config.cluster_timeout.0),
+            timing: Timing::from_cluster_timeout(config.cluster_timeout.0),
             newest_version: newest_version()?,
             #[cfg(feature = "simulated-cluster")]
             simulated: None,
@@ -193,7 +193,7 @@ impl ClusterPolicy {
 /// Returns the cluster secret for a node that has neither a secret file nor certificates:
 /// `masterauth`, or an empty secret if client access is unrestricted.
 fn secret_without_file(config: &Config) -> Result<Vec<u8>, NodeError> {
-    let Some(protection) = config.client_protection() else { return Ok(Vec::new()) };
+    let Some(protection) = config.active_access_control_setting() else { return Ok(Vec::new()) };
     // Fall back on `masterauth`, the password that authorizes replication in Redis Cluster.
     let Some(password) = config.masterauth.reveal() else {
         let detail = format!(
@@ -217,10 +217,10 @@ fn read_secret(path: &Path) -> Result<Secret, NodeError> {
     };
     let content = std::fs::read(path).map_err(|error| wrong(&error))?;
     let secret = Secret::parse(&content).map_err(|error| wrong(&error))?;
-    if secret.shortest_len() < SHORTEST_SECRET {
+    if secret.min_key_len() < SHORTEST_SECRET {
         tracing::warn!("cluster secret shorter than {SHORTEST_SECRET} bytes: it can be guessed");
     }
-    warn_if_public("cluster-secret-file", path);
+    warn_if_world_readable("cluster-secret-file", path);
     Ok(secret)
 }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::Notify;
 
 /// Shared state for the heartbeats that this process sends.
-pub(crate) struct Heartbeats {
+pub(crate) struct OutgoingHeartbeatState {
     /// A random id of this process, which distinguishes it from processes that run on a copy of its
     /// data directory.
     pub run: u64,
@@ -17,12 +17,17 @@ pub(crate) struct Heartbeats {
     sent: AtomicU64,
 }
 
-impl Heartbeats {
-    pub(crate) fn new(run: u64, meta_term_at_start: u64) -> Heartbeats {
-        Heartbeats { run, meta_term_at_start, now: Notify::new(), sent: AtomicU64::new(0) }
+impl OutgoingHeartbeatState {
+    pub(crate) fn new(run: u64, meta_term_at_start: u64) -> OutgoingHeartbeatState {
+        OutgoingHeartbeatState {
+            run,
+            meta_term_at_start,
+            now: Notify::new(),
+            sent: AtomicU64::new(0),
+        }
     }
 
-    pub(crate) fn next_number(&self) -> u64 {
+    pub(crate) fn next_sequence_number(&self) -> u64 {
         self.sent.fetch_add(1, Ordering::Relaxed) + 1
     }
 }

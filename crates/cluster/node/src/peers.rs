@@ -21,7 +21,7 @@ impl Peers {
         Peers { node: Arc::clone(node), knowledge: Arc::clone(knowledge) }
     }
 
-    pub(crate) fn own_id(&self) -> NodeId {
+    pub(crate) fn local_node_id(&self) -> NodeId {
         self.knowledge.id()
     }
 
@@ -85,6 +85,6 @@ impl Peers {
         let noted = topology.node(node).map(|node| node.peer.to_string());
         // Fall back on the roster, because recovery also contacts nodes that were removed from the
         // topology.
-        Ok(noted.or_else(|| self.node.roster().address(node)).ok_or(unknown)?)
+        Ok(noted.or_else(|| self.node.peer_registry().address(node)).ok_or(unknown)?)
     }
 }

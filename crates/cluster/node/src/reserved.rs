@@ -17,30 +17,36 @@ use std::sync::Arc;
 
 use aryavarth::KvStore;
 use aryavarth_replication::{EngineStore, ShardResolver, ShardSections, split};
-use aryavarth_topology::reserved::{CLOCK, change_stream_head_key, shard_of_changes};
+use aryavarth_topology::reserved::{CLOCK, change_stream_head_key, shard_for_change_stream_key};
 use aryavarth_topology::{
-    CHANGES, META_GROUP, ShardCount, ShardId, Slot, Slots, Topology, slots_of,
+    CHANGES, META_GROUP, ShardCount, ShardId, Slot, SlotOwners, Topology, slots_after_splits,
 };
 
-pub use aryavarth_topology::reserved::{PREFIX, TOPOLOGY, clock_key, is_reserved, keys_of};
+pub use aryavarth_topology::reserved::{
+    PREFIX, TOPOLOGY, clock_key, is_reserved, reserved_keys_for_shard,
+};
 
 /// Name of the topology setting that holds the id of the current backup history.
 pub const BACKUP_HISTORY_SETTING: &str = "backup-history";
 
 /// Returns the Raft group that owns `key`. For client keys, this is determined by the hash slot.
-pub fn group_of(slots: &Slots, key: &[u8]) -> ShardId {
+pub fn group_for_key(slots: &SlotOwners, key: &[u8]) -> ShardId {
     if is_reserved(key) { group_of_reserved(key) } else { slots.owner_of(Slot::for_key(key)) }
 }
 
 /// Returns the slot range that contains `key`. A reserved key is assigned to the first range of its
 /// group.
-pub(crate) fn range_of(ranges: ShardCount, key: &[u8]) -> ShardId {
-    if is_reserved(key) { group_of_reserved(key) } else { ranges.range_of(Slot::for_key(key)) }
+pub(crate) fn slot_range_for_key(ranges: ShardCount, key: &[u8]) -> ShardId {
+    if is_reserved(key) {
+        group_of_reserved(key)
+    } else {
+        ranges.range_for_slot(Slot::for_key(key))
+    }
 }
 
-/// Returns the Raft group that owns `key` according to `topology`. Used instead of [`group_of`]
+/// Returns the Raft group that owns `key` according to `topology`. Used instead of [`group_for_key`]
 /// before the node has started.
-pub(crate) fn group_in_topology(topology: &Topology, key: &[u8]) -> ShardId {
+pub(crate) fn group_for_key_in_topology(topology: &Topology, key: &[u8]) -> ShardId {
     if is_reserved(key) {
         group_of_reserved(key)
     } else {
@@ -49,27 +55,27 @@ pub(crate) fn group_in_topology(topology: &Topology, key: &[u8]) -> ShardId {
 }
 
 fn group_of_reserved(key: &[u8]) -> ShardId {
-    if let Some(shard) = shard_of_changes(key).or_else(|| split::shard_of(key)) {
+    if let Some(shard) = shard_for_change_stream_key(key).or_else(|| split::shard_of(key)) {
         return shard;
     }
     let number = key.strip_prefix(CLOCK).and_then(|digits| std::str::from_utf8(digits).ok());
     number.and_then(|digits| digits.parse().ok()).map_or(META_GROUP, ShardId)
 }
 
-/// Wraps [`group_of`] in the callback with which a node's store maps keys to Raft groups.
-pub fn key_owner_callback(slots: Arc<Slots>) -> ShardResolver {
-    Arc::new(move |key| group_of(&slots, key))
+/// Wraps [`group_for_key`] in the callback with which a node's store maps keys to Raft groups.
+pub fn key_owner_callback(slots: Arc<SlotOwners>) -> ShardResolver {
+    Arc::new(move |key| group_for_key(&slots, key))
 }
 
 /// Wraps `store` for use by the Raft groups, with each key assigned to exactly one group.
-pub(crate) fn build_engine_store(store: KvStore, slots: &Arc<Slots>) -> EngineStore {
+pub(crate) fn build_engine_store(store: KvStore, slots: &Arc<SlotOwners>) -> EngineStore {
     EngineStore::new(store, key_owner_callback(Arc::clone(slots)))
-        .with_sections(section_of, sections(Arc::clone(slots)))
+        .with_sections(section_for_key, shard_sections_callback(Arc::clone(slots)))
 }
 
 /// Returns the store section of a key: its hash slot, or a per-group section for reserved keys.
 /// Changing the result for existing keys requires a new version of the engine's section indexes.
-pub(crate) fn section_of(key: &[u8]) -> u16 {
+pub(crate) fn section_for_key(key: &[u8]) -> u16 {
     if is_reserved(key) {
         reserved_section(group_of_reserved(key))
     } else {
@@ -82,10 +88,10 @@ fn reserved_section(group: ShardId) -> u16 {
 }
 
 /// Returns a callback that lists the store sections that belong to a Raft group.
-pub(crate) fn sections(slots: Arc<Slots>) -> ShardSections {
+pub(crate) fn shard_sections_callback(slots: Arc<SlotOwners>) -> ShardSections {
     Arc::new(move |shard, split_off| {
         let reserved = reserved_section(shard)..=reserved_section(shard);
-        let all = slots_of(&slots, shard, split_off).into_iter().chain([reserved]);
+        let all = slots_after_splits(&slots, shard, split_off).into_iter().chain([reserved]);
         all.map(|sections| *sections.start()..sections.end() + 1).collect()
     })
 }
@@ -95,7 +101,8 @@ pub(crate) fn sections(slots: Arc<Slots>) -> ShardSections {
 /// # Errors
 /// Fails if the store cannot be read.
 pub(crate) fn has_change_stream_head(store: &KvStore, shard: ShardId) -> aryavarth::Result<bool> {
-    let Some(known) = store.estimated_keyspaces().into_iter().find(|it| it.name == CHANGES.name)
+    let Some(known) =
+        store.keyspaces_with_estimated_len().into_iter().find(|it| it.name == CHANGES.name)
     else {
         return Ok(false);
     };
@@ -104,9 +111,10 @@ pub(crate) fn has_change_stream_head(store: &KvStore, shard: ShardId) -> aryavar
 
 /// Returns whether `key` is local bookkeeping that each replica writes independently and can safely
 /// lose.
-pub(crate) fn is_local(key: &[u8]) -> bool {
-    split::shard_of(key)
-        .is_some_and(|shard| key == split::bookmark_key(shard) || key == split::horizon_key(shard))
+pub(crate) fn is_replica_local_key(key: &[u8]) -> bool {
+    split::shard_of(key).is_some_and(|shard| {
+        key == split::snapshot_progress_key(shard) || key == split::snapshot_horizon_key(shard)
+    })
 }
 
 #[cfg(test)]
@@ -117,17 +125,17 @@ mod tests {
 
     #[test]
     fn reserved_keys_belong_to_their_groups_and_others_to_their_slots() {
-        let slots = Slots::default();
+        let slots = SlotOwners::default();
         slots.set_sharding(Sharding::Fixed(ShardCount::new(16).unwrap()));
-        assert_eq!(group_of(&slots, TOPOLOGY), META_GROUP);
-        for key in keys_of(ShardId(12)) {
-            assert_eq!(group_of(&slots, &key), ShardId(12));
+        assert_eq!(group_for_key(&slots, TOPOLOGY), META_GROUP);
+        for key in reserved_keys_for_shard(ShardId(12)) {
+            assert_eq!(group_for_key(&slots, &key), ShardId(12));
             assert!(is_reserved(&key));
         }
         let head = change_stream_head_key(ShardId(12));
-        assert_eq!(group_of(&slots, &[&head[..], b"position"].concat()), ShardId(12));
-        let shard = ShardCount::new(16).unwrap().range_of(Slot::for_key(b"user:1"));
-        assert_eq!(group_of(&slots, b"user:1"), shard);
+        assert_eq!(group_for_key(&slots, &[&head[..], b"position"].concat()), ShardId(12));
+        let shard = ShardCount::new(16).unwrap().range_for_slot(Slot::for_key(b"user:1"));
+        assert_eq!(group_for_key(&slots, b"user:1"), shard);
         assert!(is_reserved(TOPOLOGY));
         assert!(!is_reserved(b"\0ary") && !is_reserved(b"") && !is_reserved(b"aryavarth"));
     }

@@ -25,14 +25,14 @@ impl SentinelAddresses {
 
     /// Returns the known Sentinel addresses of the nodes in `topology`, for inclusion in a
     /// heartbeat response.
-    pub(crate) fn report(&self, topology: Option<&Topology>) -> Vec<(u64, String)> {
+    pub(crate) fn known_addresses(&self, topology: Option<&Topology>) -> Vec<(u64, String)> {
         let nodes = topology.into_iter().flat_map(Topology::nodes);
         nodes.filter_map(|node| Some((node.id.0, self.address_of(node.id)?.to_string()))).collect()
     }
 
     /// Merges the Sentinel addresses reported by another node. Addresses missing from the report
     /// are kept, because that node may have only just started.
-    pub(crate) fn merge_report(&self, report: &[(u64, String)]) {
+    pub(crate) fn merge_addresses(&self, report: &[(u64, String)]) {
         report.iter().for_each(|(node, address)| self.record(NodeId(*node), Some(address)));
     }
 }

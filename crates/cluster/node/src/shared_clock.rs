@@ -122,7 +122,7 @@ impl MeasuredOffset {
 
 /// Whether any shard is waiting for the shared clock to be set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ClockDemand {
+pub enum ClockSyncUrgency {
     /// This node leads a shard and cannot serve it until the clock is set.
     Waiting,
     None,
@@ -148,7 +148,7 @@ pub struct SharedClock {
 
 /// The result of [`SharedClock::sync_with_peers`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ClockComparison {
+pub enum ClockSyncOutcome {
     Steady,
     /// The clock was wrong and has been reset, so this node must take over its shards again.
     Reset,
@@ -182,26 +182,26 @@ impl SharedClock {
     }
 
     /// Returns whether the clock is still not set although the startup grace period has passed.
-    pub fn is_overdue(&self) -> bool {
+    pub fn is_sync_overdue(&self) -> bool {
         !self.is_set() && self.started.elapsed() >= self.timing.scale(PRECISE_WITHIN)
     }
 
     /// Returns how many milliseconds the shared clock is ahead of the wall clock. It measures
     /// twice, because the result is too small if the thread is descheduled between reading the two
     /// clocks.
-    fn deviation(&self) -> i64 {
+    fn offset_from_wall_clock(&self) -> i64 {
         self.clock().wall_clock_deviation().max(self.clock().wall_clock_deviation())
     }
 
     /// Returns the current value of the shared clock, in milliseconds.
     fn running(&self) -> u64 {
-        self.clock().free_running_time().0
+        self.clock().unclamped_now().0
     }
 
     pub fn reading(&self) -> ClockReading {
         ClockReading {
             time: self.running(),
-            deviation: self.deviation(),
+            deviation: self.offset_from_wall_clock(),
             is_set: self.is_set(),
             majority_deviation: self.majority_deviation(),
         }
@@ -236,7 +236,11 @@ impl SharedClock {
     }
 
     /// Compares the clock with the other nodes of `members`, and corrects it.
-    pub fn sync_with_peers(&self, members: &[NodeId], demand: ClockDemand) -> ClockComparison {
+    pub fn sync_with_peers(
+        &self,
+        members: &[NodeId],
+        demand: ClockSyncUrgency,
+    ) -> ClockSyncOutcome {
         let _comparing = self.comparing.lock();
         self.others().retain(|node, seen| {
             members.contains(node) && seen.at.elapsed() < self.timing.scale(STALE)
@@ -245,9 +249,9 @@ impl SharedClock {
             if !self.is_set() {
                 self.clock().set(0);
             }
-            return ClockComparison::Steady;
+            return ClockSyncOutcome::Steady;
         }
-        let accepts_slow = self.is_set() || self.is_overdue();
+        let accepts_slow = self.is_set() || self.is_sync_overdue();
         let counts = |it: &MeasuredOffset| {
             it.at.elapsed() < self.timing.scale(STALE) && (accepts_slow || it.round_trip <= PRECISE)
         };
@@ -257,7 +261,7 @@ impl SharedClock {
             true => self.follow(&measured),
             false => {
                 self.start(&measured, members.len(), demand);
-                ClockComparison::Steady
+                ClockSyncOutcome::Steady
             }
         };
         if self.is_set() {
@@ -267,15 +271,15 @@ impl SharedClock {
     }
 
     /// Sets the clock, if the time can be determined.
-    fn start(&self, measured: &[MeasuredOffset], members: usize, demand: ClockDemand) {
+    fn start(&self, measured: &[MeasuredOffset], members: usize, demand: ClockSyncUrgency) {
         let reported: Vec<i64> =
             measured.iter().filter(|it| it.is_set).map(MeasuredOffset::ahead).collect();
         let guessed: Vec<i64> = measured.iter().map(MeasuredOffset::ahead).chain([0]).collect();
         let waited = {
             let mut waiting = self.waiting.lock();
             match demand {
-                ClockDemand::None => *waiting = None,
-                ClockDemand::Waiting => _ = waiting.get_or_insert_with(Instant::now),
+                ClockSyncUrgency::None => *waiting = None,
+                ClockSyncUrgency::Waiting => _ = waiting.get_or_insert_with(Instant::now),
             }
             waiting.map_or(Duration::ZERO, |since| since.elapsed())
         };
@@ -312,29 +316,29 @@ impl SharedClock {
     /// Nodes whose clock is set are left out. They report their wall clock relative to the shared
     /// time, which this node does not know yet.
     fn wall_clock_offsets(&self) -> Vec<i64> {
-        let own = self.deviation();
+        let own = self.offset_from_wall_clock();
         let others = self.others();
         let deviations = deviations(others.values().filter(|seen| !seen.reading.is_set), own);
         deviations.into_iter().map(|deviation| -deviation).collect()
     }
 
     /// Corrects the clock if a majority of the nodes whose clocks are set agree on the time.
-    fn follow(&self, measured: &[MeasuredOffset]) -> ClockComparison {
+    fn follow(&self, measured: &[MeasuredOffset]) -> ClockSyncOutcome {
         let set = measured.iter().filter(|it| it.is_set);
         let readings: Vec<i64> = set.map(MeasuredOffset::ahead).chain([0]).collect();
         let Some(correction) = majority_time(&readings, readings.len()) else {
-            return ClockComparison::Steady;
+            return ClockSyncOutcome::Steady;
         };
         if correction.unsigned_abs() > CLOCK_TOLERANCE {
             tracing::error!(correction_ms = correction, "clock adjusted to match the other nodes");
-            self.clock().unset();
+            self.clock().stop();
             self.correct(correction);
-            return ClockComparison::Reset;
+            return ClockSyncOutcome::Reset;
         }
         if correction.unsigned_abs() > DRIFT {
             self.correct(correction);
         }
-        ClockComparison::Steady
+        ClockSyncOutcome::Steady
     }
 
     fn correct(&self, correction: i64) {
@@ -350,7 +354,7 @@ impl SharedClock {
     /// Determines the wall-clock time according to the majority, and how far this host's wall clock
     /// is off.
     fn compare_wall_clocks(&self, members: usize) {
-        let own = self.deviation();
+        let own = self.offset_from_wall_clock();
         let seen: Vec<PeerReading> = self.others().values().copied().collect();
         let deviations = deviations(seen.iter(), own);
         // Only voters of the meta group have readings from all nodes, so the other nodes fall back
@@ -362,10 +366,10 @@ impl SharedClock {
             // Update the offset between the shared clock and wall-clock time even if no majority
             // agrees on it. The shared clock may just have been adjusted, and commands need the
             // offset to convert absolute timestamps.
-            self.clock().set_agreed_deviation(self.majority_deviation().unwrap_or(own));
+            self.clock().set_cluster_deviation(self.majority_deviation().unwrap_or(own));
             return;
         };
-        self.clock().set_agreed_deviation(agreed);
+        self.clock().set_cluster_deviation(agreed);
         let error = agreed - own;
         let was_wrong = self.is_wrong.swap(is_wrong(error), Ordering::Relaxed);
         *self.majority_deviation.lock() = Some(agreed);
@@ -407,7 +411,7 @@ mod tests {
 
     /// Returns a clock that is still not set long after startup.
     fn overdue_clock() -> SharedClock {
-        let options = Options::tiny().disk(Arc::new(SimDisk::new()));
+        let options = Options::tiny_for_tests().disk(Arc::new(SimDisk::new()));
         let store = KvStore::open_with("/node", options.timekeeper(Timekeeper::Cluster)).unwrap();
         SharedClock { started: ago(10_000), ..SharedClock::new(store, Timing::default()) }
     }
@@ -429,13 +433,13 @@ mod tests {
                 MEMBERS[1..]
                     .iter()
                     .for_each(|it| clock.record_heartbeat(*it, behind(&clock, late)));
-                clock.sync_with_peers(&MEMBERS, ClockDemand::Waiting);
+                clock.sync_with_peers(&MEMBERS, ClockSyncUrgency::Waiting);
                 for node in &MEMBERS[1..] {
                     clock.record_response(*node, behind(&clock, late), ago(late));
                 }
                 assert_eq!(
-                    clock.sync_with_peers(&MEMBERS, ClockDemand::Waiting),
-                    ClockComparison::Steady
+                    clock.sync_with_peers(&MEMBERS, ClockSyncUrgency::Waiting),
+                    ClockSyncOutcome::Steady
                 );
                 let reading = clock.reading();
                 assert!(reading.is_set && reading.deviation == 0 && !reading.is_skewed(), "{late}");
@@ -449,7 +453,7 @@ mod tests {
         let clock = overdue_clock();
         let reading = ClockReading { deviation: -9_000, is_set: false, ..behind(&clock, 9_000) };
         clock.record_response(MEMBERS[1], reading, ago(0));
-        clock.sync_with_peers(&MEMBERS, ClockDemand::Waiting);
+        clock.sync_with_peers(&MEMBERS, ClockSyncUrgency::Waiting);
         assert!(clock.is_set());
         assert_eq!(clock.reading().deviation, 0);
     }
@@ -463,11 +467,11 @@ mod tests {
         clock.record_response(members[1], clock.reading(), ago(0));
         let running = ClockReading { time: clock.running() + 800, ..behind(&clock, 0) };
         clock.record_heartbeat(members[2], running);
-        clock.sync_with_peers(&members, ClockDemand::Waiting);
+        clock.sync_with_peers(&members, ClockSyncUrgency::Waiting);
         assert!(!clock.is_set());
 
         clock.record_response(members[2], running, ago(0));
-        clock.sync_with_peers(&members, ClockDemand::Waiting);
+        clock.sync_with_peers(&members, ClockSyncUrgency::Waiting);
         assert_eq!(clock.reading().deviation, 800);
     }
 
@@ -478,14 +482,14 @@ mod tests {
         let clock = overdue_clock();
         let reading = ClockReading { deviation: -9_000, ..behind(&clock, 9_000) };
         clock.record_response(MEMBERS[1], reading, ago(0));
-        clock.sync_with_peers(&[1, 2, 3, 4, 5].map(NodeId), ClockDemand::Waiting);
+        clock.sync_with_peers(&[1, 2, 3, 4, 5].map(NodeId), ClockSyncUrgency::Waiting);
         assert_eq!(clock.clock().wall_time_offset(), -9_000);
 
         // This host's wall clock is an hour ahead, and no other node knows the shared time yet.
         let clock = overdue_clock();
         let reading = ClockReading { is_set: false, ..behind(&clock, 3_600_000) };
         MEMBERS[1..].iter().for_each(|it| clock.record_response(*it, reading, ago(0)));
-        clock.sync_with_peers(&MEMBERS, ClockDemand::Waiting);
+        clock.sync_with_peers(&MEMBERS, ClockSyncUrgency::Waiting);
         assert_eq!(clock.clock().wall_time_offset(), 0);
         assert_eq!(clock.wall_clock_skew(), Some(3_600_000));
     }
@@ -494,7 +498,7 @@ mod tests {
     async fn a_slow_response_corrects_what_it_proves() {
         let clock = overdue_clock();
         clock.record_response(MEMBERS[1], behind(&clock, 3_600_000), ago(600));
-        clock.sync_with_peers(&MEMBERS, ClockDemand::Waiting);
+        clock.sync_with_peers(&MEMBERS, ClockSyncUrgency::Waiting);
         assert!((-3_599_400..-3_590_000).contains(&clock.reading().deviation));
     }
 }

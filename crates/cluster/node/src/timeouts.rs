@@ -3,7 +3,7 @@
 use aryavarth_replication::Timeout;
 
 /// Timeout for a request that the receiving node can answer immediately.
-pub(crate) const PROMPT_TIMEOUT: Timeout = Timeout::from_secs(1);
+pub(crate) const QUICK_REQUEST_TIMEOUT: Timeout = Timeout::from_secs(1);
 
 /// Timeout for a request that requires the receiving node to wait for a quorum.
 pub(crate) const MAJORITY_TIMEOUT: Timeout = Timeout::from_secs(20);

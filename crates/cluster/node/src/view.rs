@@ -77,7 +77,7 @@ impl ViewPublisher {
         ViewPublisher { route_changes: Arc::clone(route_changes), ..ViewPublisher::default() }
     }
 
-    pub(crate) fn announce_route_change(&self) {
+    pub(crate) fn notify_route_change(&self) {
         self.route_changes.notify_change();
     }
 
@@ -87,7 +87,7 @@ impl ViewPublisher {
 
     pub fn publish(&self, view: ClusterView) {
         *self.newest.write() = Arc::new(view);
-        self.announce_route_change();
+        self.notify_route_change();
         let _checking = self.checking.lock();
         self.published.notify_all();
     }

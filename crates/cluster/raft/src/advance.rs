@@ -20,12 +20,12 @@ use crate::raft::{Raft, Role};
 
 impl<D: Clone> Raft<D> {
     pub(crate) fn advance(&mut self) {
-        self.advance_with(Vec::new());
+        self.advance_with_entries(Vec::new());
     }
 
     /// Processes all pending output of raft-rs. `offered` holds the complete entries of the most
     /// recent input, because raft-rs only sees entries without their payloads.
-    pub(crate) fn advance_with(&mut self, mut offered: Vec<Entry<D>>) {
+    pub(crate) fn advance_with_entries(&mut self, mut offered: Vec<Entry<D>>) {
         loop {
             self.save_vote();
             self.handle_role_change();
@@ -37,7 +37,7 @@ impl<D: Clone> Raft<D> {
                 }
                 assert_eq!(offered[0].id, first, "raft-rs appends an entry that it was not given");
                 self.append(mem::take(&mut offered));
-                self.library.await_sync(ready, self.outputs.written);
+                self.library.register_pending_sync(ready, self.outputs.written);
                 self.library.apply_committed_config();
             } else if let Some(up_to) = self.next_commit() {
                 self.commit(up_to);
@@ -57,13 +57,13 @@ impl<D: Clone> Raft<D> {
         }
         let is_allowed = match new.choice {
             VoteChoice::Open => new.term > old.term,
-            VoteChoice::Candidate(candidate) => old.allows(new.term, candidate),
+            VoteChoice::Candidate(candidate) => old.can_vote_for(new.term, candidate),
             VoteChoice::Leader(_) => new.term >= old.term,
         };
         assert!(is_allowed, "{new:?} cannot follow {old:?}");
         match new.choice {
             VoteChoice::Candidate(node) if node == self.node() => self.timer.begin_term(self.now),
-            VoteChoice::Candidate(_) => self.timer.postpone(self.now),
+            VoteChoice::Candidate(_) => self.timer.postpone_election(self.now),
             VoteChoice::Leader(_) => self.timer.attempts = 0,
             VoteChoice::Open => {}
         }
@@ -76,7 +76,7 @@ impl<D: Clone> Raft<D> {
         self.outputs.vote = self.outputs.written;
     }
 
-    pub(crate) fn request(&self, term: Term, body: RequestBody<D>) -> Request<D> {
+    pub(crate) fn build_request(&self, term: Term, body: RequestBody<D>) -> Request<D> {
         Request { from: self.node(), term, lease: self.timeouts.lease, body }
     }
 
@@ -86,7 +86,7 @@ impl<D: Clone> Raft<D> {
             self.leading = Some(Box::new(Leader::new(self.now)));
             self.update_followers();
         } else if !leads && self.leading.take().is_some() {
-            self.timer.postpone(self.now);
+            self.timer.postpone_election(self.now);
         }
     }
 
@@ -99,7 +99,7 @@ impl<D: Clone> Raft<D> {
             if subject == RequestSummary::Vote(ElectionKind::PreVote) {
                 self.open_pre_votes.insert(to, self.now);
             }
-            self.outputs.send(to, subject, self.request(term, body), self.now);
+            self.outputs.send(to, subject, self.build_request(term, body), self.now);
         }
     }
 
@@ -132,7 +132,7 @@ impl<D: Clone> Raft<D> {
         // If the active configuration lagged two changes behind the log, this node could be elected
         // by former voters.
         if !planted!(ConfigurationsLag) {
-            self.library.advance_commit(self.log().proven_committed());
+            self.library.advance_commit(self.log().implicitly_committed_config());
         }
         let committed = self.library.committed().filter(|it| Some(*it) > self.log().committed())?;
         Some(self.log().next_config().map_or(committed, |config| config.min(committed)))
@@ -154,7 +154,7 @@ impl<D: Clone> Raft<D> {
         if !self.members().is_voter(self.node())
             && let Some(successor) = self.best_successor()
         {
-            self.library.transfer(successor);
+            self.library.transfer_leadership(successor);
             self.send_requests();
         }
         self.library.apply_committed_config();

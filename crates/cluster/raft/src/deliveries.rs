@@ -91,7 +91,7 @@ impl<D: Clone> Raft<D> {
     }
 
     /// Returns whether the follower still needs the entries at the start of `delivery`.
-    pub fn is_delivery_needed(&self, delivery: &ReplicationTask) -> bool {
+    pub fn is_replication_task_needed(&self, delivery: &ReplicationTask) -> bool {
         let ReplicationTask::Entries { to, term, indexes } = delivery else { return false };
         let Some(ReplicationTask::Entries { indexes: due, .. }) = self.delivery(*to) else {
             return false;
@@ -107,24 +107,26 @@ impl<D: Clone> Raft<D> {
         entries: Vec<Entry<D>>,
     ) -> Option<OutgoingRequest<D>> {
         let &ReplicationTask::Entries { to, term, .. } = delivery else { return None };
-        let matched = self.follower(to).filter(|_| self.is_delivery_needed(delivery))?.matched;
+        let matched =
+            self.follower(to).filter(|_| self.is_replication_task_needed(delivery))?.matched;
         let previous = self.library.send_entries(to, entries.len());
         let last = entries.last().map(|entry| entry.id).or(previous);
-        let committed = self.reportable_commit().min(last);
+        let committed = self.advertised_commit().min(last);
         let subject = RequestSummary::Append { previous, last, matched, committed };
-        let ticket = self.outputs.ticket(to, term, subject, self.now);
+        let ticket = self.outputs.new_request_ticket(to, term, subject, self.now);
         let follower = self.follower_mut(to)?;
         follower.in_flight.push(ticket.number);
         follower.commit_sent = committed;
         let body = RequestBody::Append { previous, entries, committed };
-        Some(OutgoingRequest { ticket, request: self.request(term, body) })
+        Some(OutgoingRequest { ticket, request: self.build_request(term, body) })
     }
 
     /// Starts sending a snapshot of the applied state to a follower, which responds with
     /// [`Response::Installed`]. Returns `None` if the follower no longer needs a snapshot.
     pub fn send_snapshot(&mut self, to: NodeId) -> Option<RequestTicket> {
         self.delivery(to).filter(|due| *due == ReplicationTask::Snapshot { to })?;
-        let ticket = self.outputs.ticket(to, self.vote.term, RequestSummary::Snapshot, self.now);
+        let ticket =
+            self.outputs.new_request_ticket(to, self.vote.term, RequestSummary::Snapshot, self.now);
         let follower = self.follower_mut(to)?;
         follower.in_flight.clear();
         follower.reset_failures();
@@ -134,7 +136,7 @@ impl<D: Clone> Raft<D> {
 
     /// Returns whether the follower still needs the snapshot that is being sent to it. `ticket`
     /// identifies the snapshot request.
-    pub fn awaits_snapshot(&self, ticket: RequestTicket) -> bool {
+    pub fn is_awaiting_snapshot(&self, ticket: RequestTicket) -> bool {
         self.follower(ticket.to).is_some_and(|it| it.snapshot == Some(ticket.number))
     }
 

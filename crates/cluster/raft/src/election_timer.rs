@@ -35,7 +35,7 @@ pub struct Timeouts {
 impl Timeouts {
     /// Returns the lease duration that the leader may rely on. It is 10% shorter than the
     /// followers' lease to allow for clock drift.
-    pub fn trusted_lease(&self) -> Duration {
+    pub fn safe_lease_duration(&self) -> Duration {
         self.lease * 9 / 10
     }
 }
@@ -83,7 +83,7 @@ impl ElectionTimer {
 
     /// Records a promise to `leader` not to vote for any other node for one lease period.
     pub fn grant_lease(&mut self, leader: NodeId, members: &Membership, now: Time) {
-        let until = now + self.lease();
+        let until = now + self.lease_duration();
         (self.promise, self.attempts) = (Some((leader, until)), 0);
         self.bound_until = Time::default();
         let in_turn = self.timeouts.turn.map(|turn| {
@@ -95,27 +95,27 @@ impl ElectionTimer {
 
     /// Assumes that this node has just granted a lease to an unknown leader, and returns the time
     /// at which that lease expires.
-    pub fn assume_unknown_lease(&mut self, now: Time) -> Time {
-        self.bound_until = now + self.lease();
+    pub fn assume_lease_was_granted(&mut self, now: Time) -> Time {
+        self.bound_until = now + self.lease_duration();
         self.bound_until
     }
 
-    pub fn is_bound_by_unknown_lease(&self, now: Time) -> bool {
+    pub fn may_have_outstanding_lease(&self, now: Time) -> bool {
         now < self.bound_until
     }
 
-    pub fn lease(&self) -> Duration {
+    pub fn lease_duration(&self) -> Duration {
         self.timeouts.lease.max(self.leader_lease)
     }
 
     /// Returns whether a previously known leader has been silent for three lease periods.
     pub fn is_leader_silent(&self, now: Time) -> bool {
-        self.promise.is_some_and(|(_, until)| now > until + 2 * self.lease())
+        self.promise.is_some_and(|(_, until)| now > until + 2 * self.lease_duration())
     }
 
     /// Returns whether this node has renewed the leader's lease at or after `time`.
-    pub fn has_promised_since(&self, time: Time) -> bool {
-        self.promise.is_some_and(|(_, until)| until >= time + self.lease())
+    pub fn has_granted_lease_since(&self, time: Time) -> bool {
+        self.promise.is_some_and(|(_, until)| until >= time + self.lease_duration())
     }
 
     pub fn lease_holder(&self, now: Time) -> Option<NodeId> {
@@ -130,7 +130,7 @@ impl ElectionTimer {
     }
 
     /// Delays this node's next campaign until at least one election timeout after `start`.
-    pub fn postpone(&mut self, start: Time) {
+    pub fn postpone_election(&mut self, start: Time) {
         self.campaign_at = self.campaign_at.max(start + self.timeout());
     }
 

@@ -82,18 +82,18 @@ impl Follower {
     }
 
     /// Returns whether append requests have been failing for at least `span`.
-    pub fn has_failed_for(&self, span: Duration) -> bool {
+    pub fn has_been_failing_for(&self, span: Duration) -> bool {
         self.failures.is_some_and(|(first, last)| last >= first + span)
     }
 
     /// Returns the time since which the follower has not responded, or has responded only to
     /// heartbeats. Returns `None` if its first response is not yet overdue.
-    pub fn silent_since(&self, lease: Duration, now: Time) -> Option<Time> {
+    pub fn unresponsive_since(&self, lease: Duration, now: Time) -> Option<Time> {
         // A follower with such high latency could not maintain a lease, so it must not appear
         // healthy enough to lead.
         let seen = if self.round_trip > lease * 3 / 4 { self.promised_at } else { self.seen_at };
         let seen = seen.or((now > self.added_at + 3 * lease).then_some(self.added_at))?;
-        let failures = self.failures.filter(|_| self.has_failed_for(2 * lease));
+        let failures = self.failures.filter(|_| self.has_been_failing_for(2 * lease));
         Some(failures.map_or(seen, |(first, _)| first.min(seen)))
     }
 

@@ -75,7 +75,7 @@ impl IdleMember {
 
     /// Returns the followers to which the leader sends a [`LeaseRenewal`] after every tick. The
     /// slice is empty on a follower.
-    pub fn contacts(&self) -> &[FollowerContact] {
+    pub fn follower_contacts(&self) -> &[FollowerContact] {
         match &self.part {
             IdleRole::Leader { contacts, .. } => contacts,
             IdleRole::Follower { .. } => &[],
@@ -109,7 +109,7 @@ impl IdleMember {
 
     /// Extends the lease that this follower grants. Returns false if the renewal does not match the
     /// follower's leader, lease duration or last entry.
-    pub fn renew(&mut self, renewal: LeaseRenewal, now: Time) -> bool {
+    pub fn renew_lease(&mut self, renewal: LeaseRenewal, now: Time) -> bool {
         let IdleRole::Follower { leader, lease, promised_at } = &mut self.part else {
             return false;
         };
@@ -157,7 +157,7 @@ impl<D: Clone> Raft<D> {
         let needs_nothing = |(node, it): (&NodeId, &Follower)| {
             let is_served = match it.was_seen_within(lease, self.now) {
                 true => it.commit_known == Some(last) && it.answered >= leader.round,
-                false => self.silent_since(*node).is_some(),
+                false => self.unresponsive_since(*node).is_some(),
             };
             is_served
                 && self.members().is_voter(*node)
@@ -181,7 +181,7 @@ impl<D: Clone> Raft<D> {
         let promised_at = promised_by_majority(&contacts);
         let part = IdleRole::Leader {
             contacts,
-            trusted_lease: self.timeouts.trusted_lease(),
+            trusted_lease: self.timeouts.safe_lease_duration(),
             promised_at,
         };
         let mut idle = IdleMember { last, last_tick: self.last_tick, late_after: lease / 2, part };
@@ -197,7 +197,7 @@ impl<D: Clone> Raft<D> {
             && self.library.vote() == Vote { term: last.term, choice: VoteChoice::Leader(leader) }
             && self.timer.leader_lease == lease;
         let part = IdleRole::Follower { leader, lease, promised_at: self.now };
-        let late_after = self.timer.lease() / 2;
+        let late_after = self.timer.lease_duration() / 2;
         is_idle.then_some(IdleMember { last, last_tick: self.last_tick, late_after, part })
     }
 
@@ -217,13 +217,13 @@ impl<D: Clone> Raft<D> {
         self.set_time(idle.last_tick);
         self.last_tick = idle.last_tick;
         if let IdleRole::Follower { leader, promised_at, .. } = idle.part
-            && !self.timer.has_promised_since(promised_at)
+            && !self.timer.has_granted_lease_since(promised_at)
             && !planted!(RenewalForgotten)
         {
             self.timer.grant_lease(leader, self.library.log().members(), promised_at);
         }
         let lease = self.timeouts.lease;
-        for contact in idle.contacts() {
+        for contact in idle.follower_contacts() {
             if let Some((sent, seen)) = contact.promised_at.zip(contact.seen_at)
                 && let Some(follower) = self.follower_mut(contact.node)
             {

@@ -25,7 +25,7 @@ use aryavarth_topology::NodeId;
 use crate::Error;
 use crate::followers::Follower;
 use crate::membership::MembershipChange;
-use crate::obstacles::{self, OngoingObstacle};
+use crate::obstacles::{self, StepDownTimer};
 use crate::protocol::{
     ElectionKind, Entry, Output, Payload, Request, RequestBody, RequestNumber, RequestSummary, Time,
 };
@@ -38,7 +38,7 @@ pub(crate) struct Leader {
     pub listening_since: Time,
     /// Replication state for every member except the leader itself.
     pub followers: BTreeMap<NodeId, Follower>,
-    pub hindered: Option<OngoingObstacle>,
+    pub hindered: Option<StepDownTimer>,
     transfer: Option<Transfer>,
     /// The most recently started linearizable read.
     read: Option<ReadIndex>,
@@ -75,7 +75,7 @@ pub enum OnTransferTimeout {
     Resign,
 }
 
-/// A linearizable read that does not rely on a lease. Once it is [confirmed](Raft::is_confirmed),
+/// A linearizable read that does not rely on a lease. Once it is [confirmed](Raft::is_read_confirmed),
 /// any member that has applied the entry at `index` may serve it.
 #[derive(Clone, Copy, Debug)]
 pub struct ReadIndex {
@@ -88,8 +88,8 @@ pub struct ReadIndex {
 impl<D: Clone> Raft<D> {
     /// Returns the time since which `follower` has not responded to this leader, or has responded
     /// only to heartbeats. Returns `None` if its first response is not yet overdue.
-    pub fn silent_since(&self, follower: NodeId) -> Option<Time> {
-        self.follower(follower)?.silent_since(self.timeouts.lease, self.now)
+    pub fn unresponsive_since(&self, follower: NodeId) -> Option<Time> {
+        self.follower(follower)?.unresponsive_since(self.timeouts.lease, self.now)
     }
 
     /// Returns the last entry known to be durable on `member`, or `None` if this node is not the
@@ -116,7 +116,7 @@ impl<D: Clone> Raft<D> {
     }
 
     /// Returns whether the leader and the followers that satisfy `counts` form a majority.
-    pub(crate) fn is_majority(&self, counts: impl Fn(&Follower) -> bool) -> bool {
+    pub(crate) fn has_quorum_matching(&self, counts: impl Fn(&Follower) -> bool) -> bool {
         self.quorum_value((), |follower| counts(follower).then_some(())).is_some()
     }
 
@@ -133,7 +133,8 @@ impl<D: Clone> Raft<D> {
         self.leading
             .as_ref()
             .filter(|it| it.transfer.is_none() || planted!(LeaseKeptInTransfer))?;
-        let length = self.timeouts.trusted_lease() * if planted!(LeaseTooLong) { 3 } else { 1 };
+        let length =
+            self.timeouts.safe_lease_duration() * if planted!(LeaseTooLong) { 3 } else { 1 };
         Some(self.quorum_value(Time::NEVER, |follower| follower.promised_at)? + length)
     }
 
@@ -174,7 +175,7 @@ impl<D: Clone> Raft<D> {
             return Err(Error::Change("the previous change is not applied yet"));
         }
         let members = self.members().with_change(change)?;
-        self.library.propose_members(&members)?;
+        self.library.propose_membership(&members)?;
         let id = self.append_own(Payload::Members(Arc::new(members)));
         if let MembershipChange::AddLearner(learner, _) = change
             && !self.members().is_voter(*learner)
@@ -190,7 +191,8 @@ impl<D: Clone> Raft<D> {
     pub fn has_pending_config(&self) -> bool {
         let config = self.log().committed_config();
         let is_saved = self.is_synced(self.outputs.config_commit)
-            && (self.is_majority(|it| it.commit_known >= config) || planted!(VotersLeaveEarly));
+            && (self.has_quorum_matching(|it| it.commit_known >= config)
+                || planted!(VotersLeaveEarly));
         self.log().next_config().is_some() || (self.leading.is_some() && !is_saved)
     }
 
@@ -201,28 +203,29 @@ impl<D: Clone> Raft<D> {
 
     fn append_own(&mut self, payload: Payload<D>) -> EntryId {
         let id = EntryId { term: self.vote.term, index: self.log().next_index() };
-        self.advance_with(vec![Entry { id, payload }]);
+        self.advance_with_entries(vec![Entry { id, payload }]);
         id
     }
 
     pub(crate) fn tick_as_leader(&mut self) {
         // Allow more time until a majority has responded once, because each follower's first
         // response waits for a sync on a possibly slow disk.
-        let leases = if self.is_majority(|follower| follower.seen_at.is_some()) { 2 } else { 8 };
+        let leases =
+            if self.has_quorum_matching(|follower| follower.seen_at.is_some()) { 2 } else { 8 };
         if self.has_lacked_quorum_for(leases) {
             // Step down after losing the quorum. Otherwise, followers that still receive this
             // node's heartbeats would refuse to elect another leader.
             self.resign();
-        } else if let Some(obstacle) = obstacles::persistent_obstacle(self) {
+        } else if let Some(obstacle) = obstacles::check_step_down_reason(self) {
             self.outputs.push(Output::SteppedDown(obstacle));
             self.resign();
             // Give the other nodes time to campaign. This node has the longest log, so it would win
             // any election that it started.
-            self.timer.postpone(self.now + 6 * self.timeouts.lease);
+            self.timer.postpone_election(self.now + 6 * self.timeouts.lease);
         } else if self.now >= self.deadline() {
             self.abort_transfer();
         } else {
-            self.send_commit_updates(self.reportable_commit());
+            self.send_commit_updates(self.advertised_commit());
         }
     }
 
@@ -238,7 +241,7 @@ impl<D: Clone> Raft<D> {
     fn send_heartbeats(&mut self, is_due: impl Fn(&Follower) -> bool) {
         let from = self.node();
         let term = self.vote.term;
-        let reportable = self.reportable_commit();
+        let reportable = self.advertised_commit();
         let Some(leader) = &mut self.leading else { return };
         for (to, follower) in leader.followers.iter_mut().filter(|(_, it)| is_due(it)) {
             let committed = reportable.min(follower.matched);
@@ -250,14 +253,14 @@ impl<D: Clone> Raft<D> {
     }
 
     /// Returns the highest commit position that the leader may announce to its followers.
-    pub(crate) fn reportable_commit(&self) -> Option<EntryId> {
+    pub(crate) fn advertised_commit(&self) -> Option<EntryId> {
         if planted!(FollowerAppliesFirst) { self.last_committed() } else { self.applied }
     }
 
     /// Returns whether a [`tick`](Raft::tick) would send a new commit position to any follower.
     pub fn has_commit_update(&self) -> bool {
         let mut followers = self.leading.iter().flat_map(|leader| leader.followers.values());
-        followers.any(|follower| follower.needs_commit_update(self.reportable_commit()))
+        followers.any(|follower| follower.needs_commit_update(self.advertised_commit()))
     }
 
     fn send_commit_updates(&mut self, up_to: Option<EntryId>) {
@@ -286,13 +289,13 @@ impl<D: Clone> Raft<D> {
     /// # Errors
     /// Returns [`Error::NotLeader`] if this node has lost leadership, so that the read can never be
     /// confirmed.
-    pub fn is_confirmed(&self, read: ReadIndex) -> Result<bool, Error> {
+    pub fn is_read_confirmed(&self, read: ReadIndex) -> Result<bool, Error> {
         self.leading.as_ref().filter(|_| read.term == self.vote.term).ok_or(Error::NotLeader)?;
         Ok(self.is_answered(read.request) || planted!(ReadNotConfirmed))
     }
 
     fn is_answered(&self, request: RequestNumber) -> bool {
-        self.is_majority(|follower| follower.answered >= Some(request))
+        self.has_quorum_matching(|follower| follower.answered >= Some(request))
     }
 
     /// Starts a heartbeat round if a read is waiting and no round is in progress. Also immediately
@@ -303,7 +306,7 @@ impl<D: Clone> Raft<D> {
             self.heartbeat();
         }
         let awaited = self.log().id_at(read.index);
-        if awaited <= self.reportable_commit() {
+        if awaited <= self.advertised_commit() {
             self.send_commit_updates(awaited);
         }
     }
@@ -345,7 +348,7 @@ impl<D: Clone> Raft<D> {
             && followers.get(&transfer.to).is_some_and(|target| target.matched == last)
         {
             transfer.is_asked = true;
-            self.library.transfer(transfer.to);
+            self.library.transfer_leadership(transfer.to);
             self.advance();
         }
     }
@@ -373,7 +376,7 @@ impl<D: Clone> Raft<D> {
         if self.leading.is_some() {
             self.library.step_down(self.vote.term);
             self.advance();
-            self.timer.postpone(self.now + 2 * self.timeouts.lease);
+            self.timer.postpone_election(self.now + 2 * self.timeouts.lease);
         }
     }
 }

@@ -53,7 +53,7 @@
 macro_rules! planted {
     ($bug:ident) => {{
         #[cfg(test)]
-        let is_planted = crate::seeds::PLANTED.get() == Some(crate::seeds::InjectedBug::$bug);
+        let is_planted = crate::seeds::PLANTED.get() == Some(crate::seeds::PlantedBug::$bug);
         #[cfg(not(test))]
         let is_planted = false;
         is_planted
@@ -87,8 +87,8 @@ pub use leader::{OnTransferTimeout, ReadIndex};
 pub use log::Log;
 pub use membership::{Membership, MembershipChange};
 pub use protocol::{
-    ElectionKind, Entry, LeaderObstacle, OutgoingRequest, Output, Payload, Reply, Request,
-    RequestBody, RequestTicket, Response, Time, Vote, VoteChoice, Write, WriteCount,
+    DeferredReply, ElectionKind, Entry, OutgoingRequest, Output, Payload, Request, RequestBody,
+    RequestTicket, Response, StepDownReason, Time, Vote, VoteChoice, Write, WriteCount,
 };
 pub use raft::{PersistedState, Raft, Role};
 

@@ -106,7 +106,7 @@ impl Log {
     }
 
     /// Returns whether the log contains the leader's entry `id` or has already purged its index.
-    pub(crate) fn contains_or_purged(&self, id: EntryId) -> bool {
+    pub(crate) fn is_present_or_purged(&self, id: EntryId) -> bool {
         id.index < self.first_index() || self.id_at(id.index) == Some(id)
     }
 
@@ -141,7 +141,7 @@ impl Log {
 
     /// Returns the entry id of the second-newest configuration. That entry must be committed,
     /// because otherwise no leader would have appended the newest one.
-    pub(crate) fn proven_committed(&self) -> Option<EntryId> {
+    pub(crate) fn implicitly_committed_config(&self) -> Option<EntryId> {
         self.configs.iter().nth_back(1).map(|(id, _)| *id)
     }
 

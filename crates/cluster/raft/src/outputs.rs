@@ -54,7 +54,7 @@ impl<D> Outputs<D> {
         self.push(Output::Write(write));
     }
 
-    pub fn ticket(
+    pub fn new_request_ticket(
         &mut self,
         to: NodeId,
         term: Term,
@@ -67,7 +67,7 @@ impl<D> Outputs<D> {
     }
 
     pub fn send(&mut self, to: NodeId, subject: RequestSummary, request: Request<D>, now: Time) {
-        let ticket = self.ticket(to, request.term, subject, now);
+        let ticket = self.new_request_ticket(to, request.term, subject, now);
         let output = Output::Send(OutgoingRequest { ticket, request });
         match subject {
             RequestSummary::Vote(_) if !planted!(CampaignBeforeSync) => self.held.push(output),

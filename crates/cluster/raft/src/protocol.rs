@@ -55,7 +55,7 @@ pub enum VoteChoice {
 
 impl Vote {
     /// Returns whether a member that has cast this vote may vote for `candidate` in `term`.
-    pub fn allows(self, term: Term, candidate: NodeId) -> bool {
+    pub fn can_vote_for(self, term: Term, candidate: NodeId) -> bool {
         let is_free =
             self.choice == VoteChoice::Open || self.choice == VoteChoice::Candidate(candidate);
         term > self.term || (term == self.term && is_free)
@@ -147,7 +147,7 @@ pub enum Response {
 
 /// A response that must be held back until all writes up to `after` are durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Reply {
+pub struct DeferredReply {
     pub answer: Response,
     pub after: WriteCount,
 }
@@ -199,12 +199,12 @@ pub enum Output<D> {
     },
     /// Warn the operator that this node has stepped down even though a majority responds to its
     /// heartbeats.
-    SteppedDown(LeaderObstacle),
+    SteppedDown(StepDownReason),
 }
 
 /// A condition that prevents a leader from serving requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum LeaderObstacle {
+pub enum StepDownReason {
     #[error("followers answer heartbeats, but acknowledge no entries")]
     EntriesLost,
     #[error("followers answer too late for a lease: check the network, or raise `cluster-timeout`")]

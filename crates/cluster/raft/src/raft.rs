@@ -101,18 +101,18 @@ impl<D: Clone> Raft<D> {
         // The time at which this node last granted a lease is not persisted, so assume that a full
         // lease period remains.
         match raft.leader() {
-            Some(_) if planted!(PromiseForgotten) => raft.timer.postpone(now),
+            Some(_) if planted!(PromiseForgotten) => raft.timer.postpone_election(now),
             Some(leader) => raft.grant_lease(leader),
             None if raft.members().is_only_voter(node) => {
                 raft.begin_election(ElectionKind::PreVote)
             }
             // Granting a lease requires a durable term, so a new replica cannot have granted one.
             None if vote == Vote::default() || planted!(PromiseEndsWithTerm) => {
-                raft.timer.postpone(now)
+                raft.timer.postpone_election(now)
             }
             None => {
-                let until = raft.timer.assume_unknown_lease(now);
-                raft.timer.postpone(if raft.has_resigned() { now } else { until });
+                let until = raft.timer.assume_lease_was_granted(now);
+                raft.timer.postpone_election(if raft.has_resigned() { now } else { until });
             }
         }
         raft
@@ -164,7 +164,7 @@ impl<D: Clone> Raft<D> {
                 }
                 self.tick_as_leader();
             }
-            None if was_stalled => self.timer.postpone(self.now),
+            None if was_stalled => self.timer.postpone_election(self.now),
             None if self.now >= self.timer.campaign_at => self.campaign(),
             None => {}
         }
@@ -180,12 +180,12 @@ impl<D: Clone> Raft<D> {
         // Campaigning means voting for ourselves, which could violate a lease that this node
         // granted before it restarted. If this node was itself the last leader, there is no risk,
         // because all earlier leases had ended by the time it was elected.
-        let is_bound = self.timer.is_bound_by_unknown_lease(self.now) && !self.has_resigned();
+        let is_bound = self.timer.may_have_outstanding_lease(self.now) && !self.has_resigned();
         let is_led =
             self.leading.is_some() || self.timer.lease_holder(self.now).is_some() || is_bound;
         // If this node's vote is still waiting for a slow disk, an election is already in progress.
         if is_led || !self.may_campaign() || !self.outputs.is_vote_durable() {
-            self.timer.postpone(self.now);
+            self.timer.postpone_election(self.now);
         } else {
             self.begin_election(ElectionKind::PreVote);
         }
@@ -198,7 +198,7 @@ impl<D: Clone> Raft<D> {
     }
 
     pub(crate) fn begin_election(&mut self, ballot: ElectionKind) {
-        self.timer.postpone(self.now);
+        self.timer.postpone_election(self.now);
         self.library.campaign(ballot);
         self.advance();
     }
@@ -240,7 +240,7 @@ impl<D: Clone> Raft<D> {
         if has_voted && !was_vote_durable && self.outputs.is_vote_durable() {
             // Restart the timeout, because the election effectively begins only once the vote is
             // durable.
-            self.timer.postpone(self.now);
+            self.timer.postpone_election(self.now);
             self.library.count_own_vote();
         }
         self.advance();

@@ -14,7 +14,7 @@ use crate::library::{MAX_TERM_OR_INDEX, RaftRsAdapter};
 use crate::log::{Log, index_after};
 use crate::membership::Membership;
 use crate::protocol::{
-    ElectionKind, Entry, Reply, Request, RequestBody, Response, Vote, VoteChoice,
+    DeferredReply, ElectionKind, Entry, Request, RequestBody, Response, Vote, VoteChoice,
 };
 use crate::raft::Raft;
 
@@ -25,7 +25,7 @@ pub(crate) fn is_valid_entry_id(id: EntryId) -> bool {
 
 impl<D: Clone> Raft<D> {
     /// Processes a request from another node and returns the reply.
-    pub fn receive(&mut self, request: Request<D>) -> Reply {
+    pub fn receive(&mut self, request: Request<D>) -> DeferredReply {
         let from = request.from;
         let term = request.term;
         let is_append = matches!(request.body, RequestBody::Append { .. });
@@ -41,11 +41,11 @@ impl<D: Clone> Raft<D> {
             // A slow disk must not cause the lease to expire, so only the first heartbeat waits for
             // a configuration commit to be persisted.
             Response::Accepted if is_heartbeat && was_syncing => {
-                return Reply { answer: Response::Syncing, after: self.outputs.vote };
+                return DeferredReply { answer: Response::Syncing, after: self.outputs.vote };
             }
             _ => self.outputs.vote.max(self.outputs.config_commit),
         };
-        Reply { answer, after }
+        DeferredReply { answer, after }
     }
 
     fn answer(&mut self, from: NodeId, term: Term, body: RequestBody<D>) -> Response {
@@ -57,7 +57,7 @@ impl<D: Clone> Raft<D> {
             self.yield_to_candidate();
         }
         match body {
-            RequestBody::Append { entries, .. } => self.advance_with(entries),
+            RequestBody::Append { entries, .. } => self.advance_with_entries(entries),
             _ => self.advance(),
         }
         answer
@@ -73,7 +73,8 @@ impl<D: Clone> Raft<D> {
         match body {
             RequestBody::Vote { ballot, last, committed } => {
                 let is_bound = ballot != ElectionKind::Transfer && self.is_bound_against(from);
-                let wins_tie = ballot == ElectionKind::PreVote && self.wins_tie(from, last);
+                let wins_tie =
+                    ballot == ElectionKind::PreVote && self.wins_pre_vote_tiebreak(from, last);
                 if is_bound || wins_tie || !last.is_none_or(is_valid_entry_id) {
                     return Err(Response::Refused);
                 }
@@ -88,7 +89,7 @@ impl<D: Clone> Raft<D> {
                 self.follow(from, term)?;
                 self.adopt_lease(from, lease);
                 self.check_agreement(matched.into_iter())?;
-                if matched.is_some_and(|matched| !self.log().contains_or_purged(matched)) {
+                if matched.is_some_and(|matched| !self.log().is_present_or_purged(matched)) {
                     return Err(Response::Mismatch { retry_after: None });
                 }
                 Ok(RequestBody::Heartbeat { matched, committed: self.committable(committed) })
@@ -110,7 +111,7 @@ impl<D: Clone> Raft<D> {
     fn is_bound_against(&self, candidate: NodeId) -> bool {
         let promised_to = self.timer.lease_holder(self.now).filter(|_| !planted!(PromiseBroken));
         self.leading.is_some()
-            || self.timer.is_bound_by_unknown_lease(self.now)
+            || self.timer.may_have_outstanding_lease(self.now)
             || promised_to.is_some_and(|leader| leader != candidate)
     }
 
@@ -197,7 +198,7 @@ impl<D: Clone> Raft<D> {
         self.check_agreement([base].into_iter())?;
         let is_possible = is_valid_entry_id(base)
             && base.term <= term
-            && (self.log().contains_or_purged(base) || Some(base) > self.last_committed());
+            && (self.log().is_present_or_purged(base) || Some(base) > self.last_committed());
         is_possible.then_some(()).ok_or(Response::Refused)
     }
 
@@ -205,25 +206,26 @@ impl<D: Clone> Raft<D> {
     /// false if the log already contains `base`, in which case the caller keeps the log.
     ///
     /// Otherwise, the caller must wait until all [writes](Raft::write_count) are synced, clear the
-    /// log on disk, and call [`finish_install`](Raft::finish_install).
+    /// log on disk, and call [`finish_snapshot_install`](Raft::finish_snapshot_install).
     ///
     /// # Errors
     /// Returns the same rejections as [`accept_snapshot`](Raft::accept_snapshot).
-    pub fn begin_install(
+    pub fn begin_snapshot_install(
         &mut self,
         leader: NodeId,
         term: Term,
         base: EntryId,
     ) -> Result<bool, Response> {
         self.accept_snapshot(leader, term, base)?;
-        self.is_installing = !self.log().contains_or_purged(base) || planted!(SnapshotDropsEntries);
+        self.is_installing =
+            !self.log().is_present_or_purged(base) || planted!(SnapshotDropsEntries);
         self.library.advance_commit(self.committable(Some(base)));
         self.advance();
         Ok(self.is_installing)
     }
 
     /// Reports that a snapshot has replaced the log and is durable.
-    pub fn finish_install(&mut self, base: EntryId, members: Membership) {
+    pub fn finish_snapshot_install(&mut self, base: EntryId, members: Membership) {
         (self.is_installing, self.applied) = (false, Some(base));
         let log = Log::new(Some(base), Some((base, Arc::new(members))));
         self.library = RaftRsAdapter::new(self.node(), self.vote, log);

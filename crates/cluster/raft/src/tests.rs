@@ -7,8 +7,8 @@ use aryavarth::{EntryId, Term};
 use aryavarth_topology::NodeId;
 
 use crate::{
-    ElectionKind, Entry, Error, LeaderObstacle, Log, Membership, MembershipChange, Output, Payload,
-    PersistedState, Raft, Request, RequestBody, RequestTicket, Response, Role, Time, Timeouts,
+    ElectionKind, Entry, Error, Log, Membership, MembershipChange, Output, Payload, PersistedState,
+    Raft, Request, RequestBody, RequestTicket, Response, Role, StepDownReason, Time, Timeouts,
     Vote, VoteChoice,
 };
 
@@ -239,7 +239,7 @@ fn entries_are_sent_again_only_after_their_request_has_failed() {
     let is_due_after_heartbeat = |raft: &mut Raft<()>| {
         raft.heartbeat();
         accept_all(raft);
-        raft.is_delivery_needed(&delivery)
+        raft.is_replication_task_needed(&delivery)
     };
     assert!(!is_due_after_heartbeat(&mut raft));
     raft.handle_response(sent.ticket, Response::Refused);
@@ -296,11 +296,11 @@ fn no_request_or_answer_causes_a_panic() {
                 body: random.choice(bodies).unwrap(),
             });
             if let Some(base) = committed.filter(|_| random.u8(..4) == 0)
-                && raft.begin_install(from, term, base) == Ok(true)
+                && raft.begin_snapshot_install(from, term, base) == Ok(true)
             {
                 assert!(Some(base.index) > raft.last_committed().map(|it| it.index));
                 raft.mark_synced(raft.write_count());
-                raft.finish_install(base, Membership::clone(raft.members()));
+                raft.finish_snapshot_install(base, Membership::clone(raft.members()));
             }
         }
     }
@@ -308,7 +308,7 @@ fn no_request_or_answer_causes_a_panic() {
 
 /// Simulates ten lease periods in which only `follower` responds to heartbeats. Returns the reason
 /// if the leader steps down.
-fn obstacle_with(mut raft: Raft<()>, follower: NodeId) -> Option<LeaderObstacle> {
+fn obstacle_with(mut raft: Raft<()>, follower: NodeId) -> Option<StepDownReason> {
     for tick in 0..20 {
         raft.set_time(Time(LEASE * tick / 2));
         raft.tick();
@@ -336,13 +336,13 @@ fn a_write_waits_for_a_slow_follower_but_not_for_a_snapshot_or_a_stalled_disk() 
         raft
     };
     assert_eq!(obstacle_with(with_write(), NodeId(2)), None);
-    assert_eq!(obstacle_with(with_write(), NodeId(3)), Some(LeaderObstacle::AwaitsSnapshot));
+    assert_eq!(obstacle_with(with_write(), NodeId(3)), Some(StepDownReason::AwaitsSnapshot));
     let mut raft = with_write();
     let delivery = raft.replication_tasks().next().unwrap();
     let entry = Entry { id: EntryId::new(2, 7), payload: Payload::Data(()) };
     let sent = raft.send_entries(&delivery, vec![entry]).unwrap();
     raft.handle_response(sent.ticket, Response::Accepted);
-    assert_eq!(obstacle_with(raft, NodeId(2)), Some(LeaderObstacle::DiskStalled));
+    assert_eq!(obstacle_with(raft, NodeId(2)), Some(StepDownReason::DiskStalled));
 }
 
 #[test]

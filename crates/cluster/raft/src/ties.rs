@@ -13,7 +13,7 @@ use crate::raft::Raft;
 impl<D: Clone> Raft<D> {
     /// Returns whether this node should reject the pre-vote of `rival`, because the rival is about
     /// to grant this node's own pre-vote.
-    pub(crate) fn wins_tie(&self, rival: NodeId, last: Option<EntryId>) -> bool {
+    pub(crate) fn wins_pre_vote_tiebreak(&self, rival: NodeId, last: Option<EntryId>) -> bool {
         let asked = self.open_pre_votes.get(&rival);
         self.node() < rival
             && self.log().last() >= last

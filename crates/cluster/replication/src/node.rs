@@ -20,13 +20,13 @@ use tonic::transport::Server;
 use crate::entry_log::ShardId;
 use crate::error::{Error, Result};
 use crate::log::syncer::Syncer;
-use crate::network::listener::{PeerHandler, PeerService, ServedReplicas};
+use crate::network::listener::{ActiveReplicas, PeerHandler, PeerService};
 use crate::network::peers::{
     CONNECTION_WINDOW, MAX_MESSAGE_BYTES, Peers, STREAM_WINDOW, error_from_status,
 };
 use crate::network::pipe::MessageStream;
 use crate::network::probe::probe;
-use crate::network::traffic::Traffic;
+use crate::network::traffic::TrafficStats;
 use crate::proto::peer_server::{Peer, PeerServer};
 use crate::raft::group::Group;
 use crate::raft::idle::IdlePeriod;
@@ -74,7 +74,7 @@ pub struct NodeConfig {
 pub struct Node {
     identity_headers: Arc<IdentityHeaders>,
     context: NodeContext,
-    served: ServedReplicas,
+    served: ActiveReplicas,
     groups: Mutex<BTreeMap<ShardId, Group>>,
     /// Serializes the creation and removal of groups, so that a shard never has more than one.
     changing: tokio::sync::Mutex<()>,
@@ -108,7 +108,8 @@ impl Node {
                 address: config.listen.to_string(),
                 cause: error.to_string(),
             };
-            let tls = Tls::or_random_key(config.tls.clone()).map_err(|error| unusable(&error))?;
+            let tls = Tls::configured_or_ephemeral(config.tls.clone())
+                .map_err(|error| unusable(&error))?;
             let from = config.listen.ip();
             let connector = Connector::new(from, tls.clone(), config.secret.clone(), config.timing);
             let peers = Peers::new(Arc::clone(&identity_headers), config.timing, from, connector);
@@ -153,7 +154,7 @@ impl Node {
             })?;
             let context = NodeContext::new(&config, store, syncer, peers, peer_handler);
             let node = Node::new(identity_headers, context, config.listen);
-            network.open(config.listen.to_string(), host, node.listener());
+            network.listen(config.listen.to_string(), host, node.listener());
             node.open_all()?;
             Ok(node)
         })
@@ -164,7 +165,7 @@ impl Node {
         context: NodeContext,
         address: SocketAddr,
     ) -> Node {
-        let served = ServedReplicas::default();
+        let served = ActiveReplicas::default();
         let stop = watch::Sender::new(false);
         runtime::spawn(context.ticker.clone().run(
             LeaseRenewer::new(&context, &served),
@@ -207,7 +208,7 @@ impl Node {
     }
 
     /// Returns the replication traffic since the previous call.
-    pub fn take_traffic(&self) -> Traffic {
+    pub fn take_traffic_stats(&self) -> TrafficStats {
         self.context.traffic.take()
     }
 
@@ -215,12 +216,12 @@ impl Node {
         self.address
     }
 
-    pub fn roster(&self) -> &PeerRegistry {
+    pub fn peer_registry(&self) -> &PeerRegistry {
         &self.identity_headers.roster
     }
 
     /// Returns the failure that has stopped this node from accepting writes, if any.
-    pub fn failure(&self) -> Option<aryavarth::Error> {
+    pub fn storage_failure(&self) -> Option<aryavarth::Error> {
         self.context.syncer.failure().cloned().or_else(|| self.context.store.failure())
     }
 
@@ -285,7 +286,7 @@ impl Node {
     pub async fn reopen_group(&self, shard: ShardId) -> Result<Group> {
         let _changing = self.changing.lock().await;
         let group = self.group(shard)?;
-        if group.leadership().borrow().role != Role::Stopped {
+        if group.watch_leadership().borrow().role != Role::Stopped {
             return Err(Error::ShardExists { shard });
         }
         self.stop_group(shard).await?;
@@ -329,12 +330,12 @@ impl Node {
     /// Returns [`Error::Refused`] if the identity check fails, [`Error::Unreachable`] if no
     /// connection can be made, and [`Error::Unanswered`] if no response arrives.
     pub fn fetch_identity<'a>(&'a self, address: &'a str) -> BoxFuture<'a, Result<Identity>> {
-        self.fetch_identity_padded(address, 0)
+        self.fetch_identity_with_padding(address, 0)
     }
 
     /// Sends a [`fetch_identity`](Node::fetch_identity) with `padding` extra bytes. It uses a
     /// dedicated connection, so that a lost packet does not delay other requests.
-    pub fn fetch_identity_padded<'a>(
+    pub fn fetch_identity_with_padding<'a>(
         &'a self,
         address: &'a str,
         padding: usize,
@@ -364,7 +365,7 @@ impl Node {
     /// Calls `node` at `address` on a new connection, so that the certificates, the secret and the
     /// identity are all checked. Returns the cause of the failure, or `None` if the node responds
     /// in time.
-    pub fn diagnose<'a>(
+    pub fn diagnose_connection<'a>(
         &'a self,
         node: NodeId,
         address: &'a str,
@@ -391,7 +392,7 @@ impl Node {
     ) -> BoxFuture<'a, Result<Bytes>> {
         Box::pin(async move {
             let peer = self.context.peers.get(node, address)?;
-            let signer = self.context.peers.signer(node);
+            let signer = self.context.peers.identity_interceptor(node);
             let asked = peer.bulk.forward(body, &signer);
             let reply = tokio::time::timeout(within, asked).await.map_err(|_| {
                 peer.bulk.reconnect(self.context.timing);
@@ -399,7 +400,7 @@ impl Node {
             })?;
             let reply = reply.map_err(|status| error_from_status(address, &status));
             if let Err(Error::Refused(refusal)) = &reply {
-                signer.record_refusal(*refusal);
+                signer.record_rejection(*refusal);
             }
             Ok(reply??)
         })
@@ -420,7 +421,7 @@ impl Node {
     ) -> BoxFuture<'a, Result<MessageStream>> {
         Box::pin(async move {
             let peer = self.context.peers.get(node, address)?;
-            let signer = self.context.peers.signer(node);
+            let signer = self.context.peers.identity_interceptor(node);
             let opened = tokio::time::timeout(within, peer.bulk.open_pipe(outgoing, &signer)).await;
             let opened = opened.map_err(|_| timed_out(address))?;
             Ok(opened.map_err(|status| error_from_status(address, &status))??)
@@ -472,7 +473,7 @@ fn timed_out(address: &str) -> Error {
 }
 
 fn identity_headers(config: &NodeConfig) -> Result<Arc<IdentityHeaders>> {
-    config.timing.check()?;
+    config.timing.validate()?;
     Ok(Arc::new(IdentityHeaders {
         identity: config.identity,
         address: Some(config.listen.to_string()),

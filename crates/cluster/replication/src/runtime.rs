@@ -25,7 +25,7 @@ pub struct BootInstant(Duration);
 
 impl BootInstant {
     pub fn now() -> BootInstant {
-        BootInstant(clock::monotonic())
+        BootInstant(clock::monotonic_now())
     }
 
     /// Returns the time remaining until this instant, or zero if it has passed.
@@ -105,7 +105,7 @@ pub(crate) fn sleep_until(moment: BootInstant) -> tokio::time::Sleep {
 fn timer_span(span: Duration) -> Duration {
     #[cfg(feature = "simulation")]
     if let Some(host) = Host::current() {
-        return host.to_true_duration(span);
+        return host.to_global_duration(span);
     }
     span
 }

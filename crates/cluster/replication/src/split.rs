@@ -51,7 +51,8 @@ use crate::raft::membership;
 use crate::security::identity::NodeId;
 
 pub use aryavarth_topology::reserved::{
-    bookmark_key, born_key, horizon_key, shard_of_split_key as shard_of, split_key,
+    initial_config_key, shard_for_reserved_key as shard_of, snapshot_horizon_key,
+    snapshot_progress_key, split_key,
 };
 
 /// A callback that receives the set of shards that have been split off from a local shard.
@@ -83,7 +84,7 @@ pub(crate) fn decode(record: &[u8]) -> BTreeSet<ShardId> {
 ///
 /// # Errors
 /// Fails if the store cannot be read or `voters` is not a valid configuration.
-pub fn split_write_batch(
+pub fn build_split_batch(
     store: &KvStore,
     shard: ShardId,
     into: ShardId,
@@ -101,7 +102,7 @@ pub fn split_write_batch(
     let unusable = |error: &dyn fmt::Display| Error::Change { cause: error.to_string() };
     let group = Membership::from_voters(voters).map_err(|error| unusable(&error))?;
     let config = membership::encode(&group).map_err(|error| unusable(&error))?;
-    batch.set(born_key(into), config);
+    batch.set(initial_config_key(into), config);
     Ok(batch)
 }
 
@@ -113,7 +114,7 @@ pub(crate) fn encode(shards: &BTreeSet<ShardId>) -> Vec<u8> {
 ///
 /// # Errors
 /// Fails if the store cannot be read or is not accepting writes.
-pub(crate) fn make_replicas(
+pub(crate) fn create_child_replicas(
     store: &KvStore,
     shard: ShardId,
     split_off: &BTreeSet<ShardId>,
@@ -122,7 +123,7 @@ pub(crate) fn make_replicas(
         if store.existing_replica(into).is_some() {
             continue;
         }
-        let config = store.get(born_key(into));
+        let config = store.get(initial_config_key(into));
         if !store.has_ever_had_replica(into) {
             if let Some(config) = config? {
                 store.split_replica(shard, into, &config)?;
@@ -130,7 +131,7 @@ pub(crate) fn make_replicas(
         } else if let Ok(Some(_)) = config {
             // This node's replica of the new shard has since moved to other nodes, so schedule its
             // keys for removal.
-            store.record_leftover_keys(into)?;
+            store.mark_has_leftover_keys(into)?;
         }
     }
     Ok(())
@@ -144,7 +145,8 @@ mod tests {
     use super::*;
 
     fn open(disk: &SimDisk) -> KvStore {
-        KvStore::open_with("/store", Options::tiny().disk(Arc::new(disk.clone()))).unwrap()
+        KvStore::open_with("/store", Options::tiny_for_tests().disk(Arc::new(disk.clone())))
+            .unwrap()
     }
 
     fn voters() -> [(NodeId, String); 1] {
@@ -154,7 +156,7 @@ mod tests {
     #[test]
     fn keys_reveal_their_shards() {
         assert_eq!(shard_of(&split_key(ShardId(22))), Some(ShardId(22)));
-        assert_eq!(shard_of(&born_key(ShardId(1024))), Some(ShardId(1024)));
+        assert_eq!(shard_of(&initial_config_key(ShardId(1024))), Some(ShardId(1024)));
         assert_eq!(shard_of(b"\0aryavarth\0clock\x001"), None);
         assert_eq!(shard_of(b"user"), None);
     }
@@ -164,7 +166,7 @@ mod tests {
         let store = open(&SimDisk::new());
         for (shard, into) in [(1, 43), (1, 22), (22, 33)] {
             let batch =
-                split_write_batch(&store, ShardId(shard), ShardId(into), &voters()).unwrap();
+                build_split_batch(&store, ShardId(shard), ShardId(into), &voters()).unwrap();
             store.write(&batch).unwrap();
         }
         let of = |shard| child_shards(&store, ShardId(shard)).unwrap().into_iter().map(|s| s.0);
@@ -185,12 +187,12 @@ mod tests {
             let disk = SimDisk::new();
             let store = open(&disk);
             let log = store.create_replica(old).unwrap();
-            let batch = split_write_batch(&store, old, new, &voters()).unwrap();
+            let batch = build_split_batch(&store, old, new, &voters()).unwrap();
             log.append(&[NewEntry { id, payload: Payload::Effects(&batch) }]).unwrap();
             store.sync().unwrap();
             log.apply(id.index).unwrap();
             assert_eq!(child_shards(&store, old).unwrap(), BTreeSet::from([new]));
-            make_replicas(&store, old, &[new].into()).unwrap();
+            create_child_replicas(&store, old, &[new].into()).unwrap();
             assert!(store.replicated_shards().contains(&new));
             if synced {
                 store.sync().unwrap();
@@ -201,7 +203,7 @@ mod tests {
             assert_eq!(store.has_ever_had_replica(new), synced);
             assert_eq!(state.applied, synced.then_some(id));
             store.create_replica(old).unwrap().apply(id.index).unwrap();
-            make_replicas(&store, old, &[new].into()).unwrap();
+            create_child_replicas(&store, old, &[new].into()).unwrap();
             let state = store.create_replica(new).unwrap().state().unwrap();
             let base = EntryId { term: Term(0), index: EntryIndex(0) };
             assert_eq!((state.last, state.applied), (Some(base), Some(base)));

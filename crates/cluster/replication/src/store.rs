@@ -9,7 +9,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use aryavarth::{DiskFullness, Error, Result, Room, SpaceClaim, WriteBatch};
+use aryavarth::{AvailableSpace, DiskFullness, Error, Result, SpaceClaim, WriteBatch};
 
 use crate::entry_log::{EntryId, EntryLog, ShardId};
 
@@ -34,11 +34,11 @@ pub trait ShardData: Send + Sync + 'static {
     }
 
     /// Starts replacing the records of `shard` with a snapshot. No entry is applied to the shard
-    /// until [`ShardInstall::finish`] returns or the installation is dropped.
+    /// until [`SnapshotInstaller::finish`] returns or the installation is dropped.
     ///
     /// # Errors
     /// Fails if the store is not accepting writes.
-    fn begin_install(&self, shard: ShardId) -> Result<Box<dyn ShardInstall>>;
+    fn begin_install(&self, shard: ShardId) -> Result<Box<dyn SnapshotInstaller>>;
 }
 
 /// A snapshot installation in progress.
@@ -46,7 +46,7 @@ pub trait ShardData: Send + Sync + 'static {
 /// Chunks may become visible immediately. If the installation is dropped or the node crashes, the
 /// chunks written so far may remain, but nothing else may have been removed, because replaying the
 /// shard's log must still produce the same records.
-pub trait ShardInstall: Send {
+pub trait SnapshotInstaller: Send {
     /// Identifies the snapshot before its first chunk is written. Returns the number of its chunks
     /// that an earlier attempt has already stored, after which the transfer resumes.
     ///
@@ -97,8 +97,8 @@ pub trait NodeStore: ShardData {
     }
 
     /// Returns the disk space that writes can use.
-    fn room(&self) -> Room {
-        Room::unlimited()
+    fn room(&self) -> AvailableSpace {
+        AvailableSpace::unlimited()
     }
 
     /// Asks compaction to make room for a write of `bytes`, without waiting for it.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 
-use aryavarth::disk::sim::{CallKind, CrashPlan, FailedSync, Fault, SimDisk};
+use aryavarth::disk::sim::{CallKind, CrashPlan, Fault, SimDisk, SyncFailureMode};
 use aryavarth::{Durability, KvStore, Options};
 
 use crate::engine::EngineStore;
@@ -28,12 +28,12 @@ impl SimStore {
 
     /// Creates an empty store like `new`, but with segments large enough to hold the state of many
     /// groups.
-    pub fn for_many_groups(shard: ShardId) -> SimStore {
-        SimStore::with(Options::tiny().segment_size(256 << 10), SimDisk::new(), shard)
+    pub fn with_large_segments(shard: ShardId) -> SimStore {
+        SimStore::with(Options::tiny_for_tests().segment_size(256 << 10), SimDisk::new(), shard)
     }
 
     fn on(disk: SimDisk, shard: ShardId) -> SimStore {
-        SimStore::with(Options::tiny(), disk, shard)
+        SimStore::with(Options::tiny_for_tests(), disk, shard)
     }
 
     fn with(options: Options, disk: SimDisk, shard: ShardId) -> SimStore {
@@ -56,7 +56,7 @@ impl SimStore {
 
     /// Makes the next sync fail, and all later ones.
     pub fn fail_syncs(&self) {
-        self.disk.fail_next(CallKind::Sync, Fault::SyncFails(FailedSync::Dropped));
+        self.disk.fail_next(CallKind::Sync, Fault::SyncFails(SyncFailureMode::Dropped));
     }
 
     pub fn fill_disk(&self) {
@@ -72,13 +72,13 @@ impl SimStore {
     }
 
     /// Sets the store's memory budget to zero and evicts all of its cached pages.
-    pub fn exceed_memory(&self) {
+    pub fn simulate_memory_pressure(&self) {
         self.store.set_memory_budget(0);
         self.disk.evict_pages();
     }
 
-    pub fn cold_reads_of_this_thread(&self) -> u64 {
-        self.disk.cold_reads_of(std::thread::current().name().expect("a test has a name"))
+    pub fn thread_cold_read_count(&self) -> u64 {
+        self.disk.cold_reads_on_thread(std::thread::current().name().expect("a test has a name"))
     }
 
     pub fn records(&self) -> Records {

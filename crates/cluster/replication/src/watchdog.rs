@@ -17,7 +17,7 @@
 //! - **A pause of the whole process**, as during the migration of a virtual machine, also pauses
 //!   the sampling. The time between two samples counts for at most a sixth of the limit, so only a
 //!   thread that stands still while others run can reach the limit.
-//! - **The sync of a large write** is [given extra time](Watchdog::allow_for_sync) according to its
+//! - **The sync of a large write** is [given extra time](Watchdog::extend_sync_time_limit) according to its
 //!   size.
 //!
 //! # Invariants
@@ -99,7 +99,7 @@ impl Activity {
     }
 
     /// Describes a stall of this activity for operators.
-    pub fn symptom(self) -> &'static str {
+    pub fn stall_description(self) -> &'static str {
         match self {
             Activity::Disk => "a disk sync hangs",
             Activity::SyncThread => "the thread that syncs the log is stuck",
@@ -113,7 +113,7 @@ impl Activity {
     }
 
     /// Returns what an operator should do about a stall of this activity.
-    pub fn advice(self) -> &'static str {
+    pub fn operator_advice(self) -> &'static str {
         match self {
             Activity::Disk => {
                 "check its disk or volume (`dmesg`, `iostat -x 1`); it recovers as soon as syncs complete"
@@ -135,7 +135,12 @@ impl fmt::Display for Stall {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Stall { activity, duration } = self;
         let seconds = duration.as_secs();
-        write!(f, "stalled for {seconds} s: {}; {}", activity.symptom(), activity.advice())
+        write!(
+            f,
+            "stalled for {seconds} s: {}; {}",
+            activity.stall_description(),
+            activity.operator_advice()
+        )
     }
 }
 
@@ -169,7 +174,7 @@ pub struct Watchdog {
 
 impl fmt::Debug for Watchdog {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Watchdog").field("stall", &self.stall()).finish_non_exhaustive()
+        f.debug_struct("Watchdog").field("stall", &self.current_stall()).finish_non_exhaustive()
     }
 }
 
@@ -221,7 +226,7 @@ impl Watchdog {
 
     /// Grants the current sync enough extra time to write `bytes` bytes, replacing any earlier
     /// allowance.
-    pub fn allow_for_sync(&self, bytes: u64) {
+    pub fn extend_sync_time_limit(&self, bytes: u64) {
         let extra = Duration::from_secs(bytes / MIN_DISK_THROUGHPUT);
         self.sync_allowance_millis.store(extra.as_millis() as u64, Ordering::Relaxed);
     }
@@ -261,7 +266,7 @@ impl Watchdog {
     }
 
     fn publish(&self, watched: &[Watched]) {
-        let before = self.stall();
+        let before = self.current_stall();
         // Consider every activity that is at least halfway to the limit as a possible cause. A
         // thread that is waiting for the disk may time out slightly before the disk does.
         let slow = watched.iter().filter(|it| it.without_progress >= self.limit / 2);
@@ -270,7 +275,7 @@ impl Watchdog {
         }
         let longest = watched.iter().map(|it| it.without_progress).max().unwrap_or_default();
         self.longest_millis.store(longest.as_millis() as u64, Ordering::Release);
-        match (before, self.stall()) {
+        match (before, self.current_stall()) {
             (None, Some(stall)) => {
                 self.stalls.fetch_add(1, Ordering::Relaxed);
                 tracing::error!("server {stall}");
@@ -290,7 +295,7 @@ impl Watchdog {
     }
 
     /// Returns the current stall, as of the last [`check`](Watchdog::check).
-    pub fn stall(&self) -> Option<Stall> {
+    pub fn current_stall(&self) -> Option<Stall> {
         let duration = self.longest_without_progress();
         let cause = Activity::ALL.get(self.cause.load(Ordering::Relaxed));
         let activity = cause.copied().unwrap_or(Activity::Other);
@@ -299,7 +304,7 @@ impl Watchdog {
 
     /// Returns whether any activity has made no progress for half of the stall limit. Such a node
     /// should not take over from a stalled leader, because both probably have the same problem.
-    pub(crate) fn is_stalling(&self) -> bool {
+    pub(crate) fn is_close_to_stalling(&self) -> bool {
         self.longest_without_progress() >= self.limit / 2
     }
 
@@ -334,7 +339,7 @@ mod tests {
                 self.now = self.now + INTERVAL;
                 self.watchdog.check_at(self.now);
             }
-            self.watchdog.stall().map(|stall| stall.activity)
+            self.watchdog.current_stall().map(|stall| stall.activity)
         }
     }
 
@@ -346,7 +351,7 @@ mod tests {
         for _ in 0..2 {
             worker.advance();
             assert_eq!(observer.observe(2), None);
-            assert!(observer.watchdog.is_stalling());
+            assert!(observer.watchdog.is_close_to_stalling());
             assert_eq!(observer.observe(2), Some(Activity::Worker));
         }
         drop(worker);
@@ -371,7 +376,7 @@ mod tests {
         let disk = observer.watchdog.track(Activity::Disk);
         worker.advance();
         observer.observe(1);
-        let sync = disk.begin();
+        let sync = disk.begin_operation();
         assert_eq!(observer.observe(3), Some(Activity::Disk));
         drop(sync);
         assert_eq!(observer.observe(1), Some(Activity::Worker));
@@ -381,8 +386,8 @@ mod tests {
     fn a_large_sync_gets_more_time_but_not_forever() {
         let mut observer = Observer::new();
         let disk = observer.watchdog.track(Activity::Disk);
-        let _sync = disk.begin();
-        observer.watchdog.allow_for_sync(10 * MIN_DISK_THROUGHPUT);
+        let _sync = disk.begin_operation();
+        observer.watchdog.extend_sync_time_limit(10 * MIN_DISK_THROUGHPUT);
         assert_eq!(observer.observe(12), None);
         assert_eq!(observer.observe(2), Some(Activity::Disk));
     }

@@ -33,7 +33,7 @@ pub struct Backpressure {
 
 impl Backpressure {
     /// Returns the number of write operations at which a batch stops accepting commands.
-    pub fn max_batch(self) -> usize {
+    pub fn max_batch_operations(self) -> usize {
         ((self.target / 2).div_duration_f64(self.effect_time) as usize).max(MIN_BATCH)
     }
 
@@ -43,20 +43,20 @@ impl Backpressure {
     }
 
     /// Returns whether the writer must pause between batches.
-    pub fn needs_pauses(self) -> bool {
+    pub fn requires_delay(self) -> bool {
         self.rate.is_some() || self.backlog >= self.target / 3
     }
 
     /// Returns how long to pause after a batch with the given number of write operations and bytes.
-    pub fn pause_after(self, effects: usize, bytes: u64) -> Duration {
+    pub fn delay_after_batch(self, effects: usize, bytes: u64) -> Duration {
         let factor = self.backlog.div_duration_f64(self.target).min(2.0);
         let to_apply = self.effect_time.mul_f64(effects as f64 * factor);
         let to_send = self.rate.map_or(0.0, |rate| bytes as f64 / rate.get() as f64);
-        to_apply.max(Duration::from_secs_f64(2.0 * to_send)).min(self.max_pause())
+        to_apply.max(Duration::from_secs_f64(2.0 * to_send)).min(self.max_delay())
     }
 
     /// Returns the upper limit for the accumulated pauses of all earlier batches.
-    pub fn max_pause(self) -> Duration {
+    pub fn max_delay(self) -> Duration {
         self.backlog.max(self.rate.map_or(Duration::ZERO, |_| MAX_LINK_PAUSE))
     }
 }

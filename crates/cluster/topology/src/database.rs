@@ -69,7 +69,7 @@ impl Database {
     }
 
     /// Returns the staged database whose keyspace has the given name, if any.
-    pub fn staged_with_name(name: &str) -> Option<Database> {
+    pub fn from_staged_keyspace_name(name: &str) -> Option<Database> {
         let database = Database(name.strip_prefix("staged-db")?.parse().ok()?).staged();
         (database.keyspace_name() == name).then_some(database)
     }

@@ -77,7 +77,7 @@ impl fmt::Display for UnreachableCause {
 
 /// Why `observer` cannot exchange messages with `node`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Diagnosis {
+pub struct ConnectionDiagnosis {
     pub node: u64,
     pub cause: UnreachableCause,
     /// The node that made the connection attempt.

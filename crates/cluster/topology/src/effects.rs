@@ -12,7 +12,7 @@
 //! Integers are little-endian, and `until` is a Unix timestamp in milliseconds.
 
 use aryavarth::limits::{MAX_KEY_LENGTH, MAX_VALUE_LENGTH};
-use aryavarth::{Effect, KeyspaceNumber, Operation, UnixMillis, ValueTag, WriteBatch};
+use aryavarth::{KeyspaceNumber, Operation, UnixMillis, ValueTag, WriteBatch, WriteEffect};
 use bytes::{Buf, BufMut, Bytes, BytesMut, TryGetError};
 
 const REMOVE: u8 = 0;
@@ -24,28 +24,31 @@ const TAG_BITS: u8 = ValueTag::MAX << TAG_SHIFT;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("malformed effects")]
-pub struct MalformedEffects;
+pub struct MalformedWriteBatch;
 
-impl From<TryGetError> for MalformedEffects {
-    fn from(_: TryGetError) -> MalformedEffects {
-        MalformedEffects
+impl From<TryGetError> for MalformedWriteBatch {
+    fn from(_: TryGetError) -> MalformedWriteBatch {
+        MalformedWriteBatch
     }
 }
 
 pub fn encode(batch: &WriteBatch) -> Bytes {
     let length = usize::try_from(batch.bytes()).unwrap_or(0) + batch.len() * 19;
     let mut bytes = BytesMut::with_capacity(length);
-    append(batch.operations(), &mut bytes);
+    encode_operations(batch.operations(), &mut bytes);
     bytes.freeze()
 }
 
 /// Appends the encoded operations to `bytes`.
-pub fn append<'o>(operations: impl Iterator<Item = Operation<'o>>, bytes: &mut impl BufMut) {
+pub fn encode_operations<'o>(
+    operations: impl Iterator<Item = Operation<'o>>,
+    bytes: &mut impl BufMut,
+) {
     for Operation { keyspace, key, effect } in operations {
         let kind = match effect {
-            Effect::Remove => REMOVE,
-            Effect::Set { expires_at: None, tag, .. } => SET | tag.number() << TAG_SHIFT,
-            Effect::Set { tag, .. } => SET_EXPIRING | tag.number() << TAG_SHIFT,
+            WriteEffect::Remove => REMOVE,
+            WriteEffect::Set { expires_at: None, tag, .. } => SET | tag.number() << TAG_SHIFT,
+            WriteEffect::Set { tag, .. } => SET_EXPIRING | tag.number() << TAG_SHIFT,
         };
         if keyspace == KeyspaceNumber::DEFAULT {
             bytes.put_u8(kind);
@@ -54,11 +57,11 @@ pub fn append<'o>(operations: impl Iterator<Item = Operation<'o>>, bytes: &mut i
             bytes.put_u16_le(keyspace.0);
         }
         match effect {
-            Effect::Remove => {
+            WriteEffect::Remove => {
                 bytes.put_u32_le(length32(key));
                 bytes.put_slice(key);
             }
-            Effect::Set { value, expires_at, .. } => {
+            WriteEffect::Set { value, expires_at, .. } => {
                 bytes.put_u32_le(length32(key));
                 bytes.put_u32_le(length32(value));
                 if let Some(UnixMillis(until)) = expires_at {
@@ -78,8 +81,8 @@ fn length32(bytes: &[u8]) -> u32 {
 /// Decodes a batch of writes.
 ///
 /// # Errors
-/// Returns [`MalformedEffects`] if the input is truncated or is not a valid encoding.
-pub fn decode(bytes: &[u8]) -> Result<WriteBatch, MalformedEffects> {
+/// Returns [`MalformedWriteBatch`] if the input is truncated or is not a valid encoding.
+pub fn decode(bytes: &[u8]) -> Result<WriteBatch, MalformedWriteBatch> {
     let mut batch = WriteBatch::new();
     let mut rest = bytes;
     while !rest.is_empty() {
@@ -90,34 +93,34 @@ pub fn decode(bytes: &[u8]) -> Result<WriteBatch, MalformedEffects> {
         if first & IN_KEYSPACE != 0 {
             keyspace = KeyspaceNumber(rest.try_get_u16_le()?);
             if keyspace == KeyspaceNumber::DEFAULT {
-                return Err(MalformedEffects);
+                return Err(MalformedWriteBatch);
             }
         }
         batch.in_keyspace(keyspace);
         let key_length = rest.try_get_u32_le()? as usize;
         if key_length > MAX_KEY_LENGTH {
-            return Err(MalformedEffects);
+            return Err(MalformedWriteBatch);
         }
         if kind == REMOVE {
             if tag != ValueTag::PLAIN {
-                return Err(MalformedEffects);
+                return Err(MalformedWriteBatch);
             }
-            let key = rest.split_off(..key_length).ok_or(MalformedEffects)?;
-            batch.push(key, Effect::Remove);
+            let key = rest.split_off(..key_length).ok_or(MalformedWriteBatch)?;
+            batch.push(key, WriteEffect::Remove);
             continue;
         }
         let value_length = rest.try_get_u32_le()? as usize;
         if value_length > MAX_VALUE_LENGTH {
-            return Err(MalformedEffects);
+            return Err(MalformedWriteBatch);
         }
         let expires_at = match kind {
             SET => None,
             SET_EXPIRING => Some(UnixMillis(rest.try_get_u64_le()?)),
-            _ => return Err(MalformedEffects),
+            _ => return Err(MalformedWriteBatch),
         };
-        let key = rest.split_off(..key_length).ok_or(MalformedEffects)?;
-        let value = rest.split_off(..value_length).ok_or(MalformedEffects)?;
-        batch.push(key, Effect::Set { value, tag, expires_at });
+        let key = rest.split_off(..key_length).ok_or(MalformedWriteBatch)?;
+        let value = rest.split_off(..value_length).ok_or(MalformedWriteBatch)?;
+        batch.push(key, WriteEffect::Set { value, tag, expires_at });
     }
     Ok(batch)
 }
@@ -135,8 +138,8 @@ mod tests {
             .operations()
             .map(|operation| {
                 let effect = match operation.effect {
-                    Effect::Remove => None,
-                    Effect::Set { value, tag, expires_at } => {
+                    WriteEffect::Remove => None,
+                    WriteEffect::Set { value, tag, expires_at } => {
                         Some((value.to_vec(), tag.number(), expires_at.map(|until| until.0)))
                     }
                 };
@@ -163,11 +166,11 @@ mod tests {
             for (keyspace, key, effect) in &effects {
                 batch.in_keyspace(KeyspaceNumber(*keyspace));
                 match effect {
-                    None => batch.push(key, Effect::Remove),
+                    None => batch.push(key, WriteEffect::Remove),
                     Some((value, tag, until)) => {
                         let tag = ValueTag::new(*tag);
                         let expires_at = until.map(UnixMillis);
-                        batch.push(key, Effect::Set { value, tag, expires_at })
+                        batch.push(key, WriteEffect::Set { value, tag, expires_at })
                     }
                 };
             }

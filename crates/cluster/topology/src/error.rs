@@ -97,7 +97,7 @@ pub enum Error {
 /// because all shards lose the same number.
 fn losing(shard: ShardId) -> &'static str {
     let sharded = if shard == META_GROUP { "the meta group" } else { "each shard" };
-    Mode::for_current_process().choose(sharded, "the server")
+    Mode::for_current_process().select_by_mode(sharded, "the server")
 }
 
 fn copies(count: usize) -> &'static str {

@@ -103,30 +103,30 @@ mod usage;
 mod version;
 
 pub use backpressure::Backpressure;
-pub use chain::Chain;
+pub use chain::ProposalChain;
 pub use clocks::{CLOCK_TOLERANCE, majority_time};
 pub use database::{CHANGES, CLUSTERED_DATABASES, Database, ELEMENTS, FixedKeyspace, is_staged};
 pub use encoding::VERSION;
 pub use error::{Error, Result};
 pub use mode::{Mode, group_name};
-pub use network::network_of;
+pub use network::network_prefix;
 pub use node::{Address, ClusterId, Incarnation, Node, NodeId, NodeName, NodeSet, NodeState, Zone};
 pub use placement::weights::BalanceMetric;
 pub use placement::{
-    LeaderChoice, balance_leaders, check_drain, desired_placement, desired_shard_width, group_size,
-    is_retained_as_voter, next_transfer,
+    LeaderCandidates, balance_leaders, check_drain, desired_placement, desired_voter_count,
+    is_retained_as_voter, max_ranges_per_shard, next_transfer,
 };
-pub use position::Position;
+pub use position::ChangeStreamPosition;
 pub use reconcile::{
-    Membership, ObservedCluster, Reachability, ReconcileLimits, ReconcileStep, ShardObservation,
-    next_step,
+    MembershipState, ObservedCluster, Reachability, ReconcileLimits, ReconcileStep,
+    ShardObservation, next_step,
 };
 pub use redis_view::{NodeEndpoint, Outage, RedisView, ShardEntry, SlotsEntry};
 pub use shard_map::{ShardMap, Sharding};
 pub use shard_slots::ShardSlots;
 pub use shards::{META_GROUP, Route, ShardCount, ShardId};
 pub use slot::{Slot, hash_tag};
-pub use slot_owners::{Slots, slots_of};
+pub use slot_owners::{SlotOwners, slots_after_splits};
 pub use start::StartupMode;
 pub use topology::{
     ApplyOutcome, CorruptionState, Epoch, MAX_NODES, MAX_SETTING_NAME, MAX_SETTING_VALUE,

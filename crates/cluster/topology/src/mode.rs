@@ -46,7 +46,7 @@ impl Mode {
     }
 
     /// Returns either `sharded` or `replicated`, depending on the mode.
-    pub fn choose<T>(self, sharded: T, replicated: T) -> T {
+    pub fn select_by_mode<T>(self, sharded: T, replicated: T) -> T {
         match self {
             Mode::Sharded => sharded,
             Mode::Replicated => replicated,

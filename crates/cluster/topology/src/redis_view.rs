@@ -76,7 +76,7 @@ impl<'v> RedisView<'v> {
     /// for the outage.
     pub fn slots(&self) -> Vec<SlotsEntry<'v>> {
         let entry = |(shard, group): (ShardId, &'v Replicas)| {
-            let slots = self.topology.shards().slots_of(shard)?;
+            let slots = self.topology.shards().shard_slots(shard)?;
             Some(SlotsEntry { slots, master: self.endpoint(self.master(shard, group)?)? })
         };
         let mut entries: Vec<_> = self.topology.groups().filter_map(entry).collect();
@@ -114,7 +114,7 @@ impl<'v> RedisView<'v> {
         let shards = self.topology.shards();
         let slots = |outage: Option<Outage>| -> usize {
             let such = shards.shards().filter(|shard| self.outage(*shard) == outage);
-            such.filter_map(|shard| shards.slots_of(shard)).map(|slots| slots.len()).sum()
+            such.filter_map(|shard| shards.shard_slots(shard)).map(|slots| slots.len()).sum()
         };
         let all = usize::from(Slot::COUNT);
         let ok = slots(None);
@@ -178,7 +178,7 @@ impl<'v> RedisView<'v> {
 
     fn endpoint(&self, id: NodeId) -> Option<NodeEndpoint<'v>> {
         let node = self.topology.node(id)?;
-        let name = NodeName::from_ids(self.topology.cluster(), id);
+        let name = NodeName::from_ids(self.topology.cluster_id(), id);
         Some(NodeEndpoint { id, name, host: node.client.host(), port: node.client.port() })
     }
 

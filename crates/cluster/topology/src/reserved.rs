@@ -49,32 +49,33 @@ pub fn split_key(shard: ShardId) -> Vec<u8> {
 }
 
 /// Returns the reserved key that stores the initial configuration of `shard`.
-pub fn born_key(shard: ShardId) -> Vec<u8> {
+pub fn initial_config_key(shard: ShardId) -> Vec<u8> {
     [BORN, shard.to_string().as_bytes()].concat()
 }
 
 /// Returns the reserved key that stores the progress of the first snapshot received by a replica of
 /// `shard`.
-pub fn bookmark_key(shard: ShardId) -> Vec<u8> {
+pub fn snapshot_progress_key(shard: ShardId) -> Vec<u8> {
     [BOOKMARK, shard.to_string().as_bytes()].concat()
 }
 
 /// Returns the reserved key that stores the newest entry whose effects may be included in a
 /// snapshot of `shard`.
-pub fn horizon_key(shard: ShardId) -> Vec<u8> {
+pub fn snapshot_horizon_key(shard: ShardId) -> Vec<u8> {
     [HORIZON, shard.to_string().as_bytes()].concat()
 }
 
 /// Returns the shard to which a reserved per-shard key belongs, or `None` for any other key.
-pub fn shard_of_split_key(key: &[u8]) -> Option<ShardId> {
+pub fn shard_for_reserved_key(key: &[u8]) -> Option<ShardId> {
     let digits =
         [SPLIT, BORN, BOOKMARK, HORIZON].into_iter().find_map(|kind| key.strip_prefix(kind))?;
     Some(ShardId(std::str::from_utf8(digits).ok()?.parse().ok()?))
 }
 
 /// Returns the reserved keys that a shard may store in the default keyspace.
-pub fn keys_of(shard: ShardId) -> [Vec<u8>; 5] {
-    [clock_key, split_key, born_key, bookmark_key, horizon_key].map(|key| key(shard))
+pub fn reserved_keys_for_shard(shard: ShardId) -> [Vec<u8>; 5] {
+    [clock_key, split_key, initial_config_key, snapshot_progress_key, snapshot_horizon_key]
+        .map(|key| key(shard))
 }
 
 /// Returns the key that records the end of a shard's change stream, which is also the prefix of the
@@ -84,7 +85,7 @@ pub fn change_stream_head_key(shard: ShardId) -> Vec<u8> {
 }
 
 /// Returns the shard that a change stream key belongs to, or `None` for any other key.
-pub fn shard_of_changes(key: &[u8]) -> Option<ShardId> {
+pub fn shard_for_change_stream_key(key: &[u8]) -> Option<ShardId> {
     Some(ShardId(u16::from_be_bytes(*key.strip_prefix(CHANGES)?.first_chunk()?)))
 }
 

@@ -9,7 +9,7 @@
 //!           2 · key length u32 · value length u32 · until u64 · key · value         set, expires
 //! ```
 
-use aryavarth::{Effect, KeyspaceNumber, Operation, ValueTag, WriteBatch};
+use aryavarth::{KeyspaceNumber, Operation, ValueTag, WriteBatch, WriteEffect};
 
 use crate::effects;
 
@@ -28,7 +28,7 @@ pub enum MalformedPayload {
 
 fn encode<'o>(operations: impl Iterator<Item = Operation<'o>>) -> Vec<u8> {
     let mut block = vec![0; HEADER];
-    effects::append(operations, &mut block);
+    effects::encode_operations(operations, &mut block);
     let length = u32::try_from(block.len() - HEADER).expect("a batch is far below 4 GiB");
     let checksum = crc32c::crc32c(&block[HEADER..]);
     block[..4].copy_from_slice(&length.to_le_bytes());
@@ -42,7 +42,7 @@ const VALUE_MAGIC: &[u8] = b"aryavarth\0";
 
 /// Wraps a stored value in a native `RESTORE` payload. The key's expiry is not included.
 pub fn encode_restore_payload(key: &[u8], value: &[u8], tag: ValueTag) -> Vec<u8> {
-    let effect = Effect::Set { value, tag, expires_at: None };
+    let effect = WriteEffect::Set { value, tag, expires_at: None };
     let operation = Operation { keyspace: KeyspaceNumber::DEFAULT, key, effect };
     [VALUE_MAGIC, &encode(std::iter::once(operation))].concat()
 }
@@ -59,7 +59,9 @@ pub fn decode_restore_payload(
     Some(batch.and_then(|batch| {
         let first = batch.operations().next().map(|operation| operation.effect);
         match first {
-            Some(Effect::Set { value, tag, .. }) if batch.len() == 1 => Ok((tag, value.to_vec())),
+            Some(WriteEffect::Set { value, tag, .. }) if batch.len() == 1 => {
+                Ok((tag, value.to_vec()))
+            }
             _ => Err(MalformedPayload::Effects),
         }
     }))
@@ -82,7 +84,7 @@ fn decode(block: &[u8]) -> Result<WriteBatch, MalformedPayload> {
     if header[4..] != crc32c::crc32c(effects).to_le_bytes() {
         return Err(MalformedPayload::Checksum);
     }
-    effects::decode(effects).map_err(|effects::MalformedEffects| MalformedPayload::Effects)
+    effects::decode(effects).map_err(|effects::MalformedWriteBatch| MalformedPayload::Effects)
 }
 
 #[cfg(test)]

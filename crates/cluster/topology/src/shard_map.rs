@@ -119,7 +119,7 @@ impl ShardMap {
     }
 
     pub fn shard_of(&self, slot: Slot) -> ShardId {
-        let (mut word, bit) = bit_position(self.max_shards().range_of(slot));
+        let (mut word, bit) = bit_position(self.max_shards().range_for_slot(slot));
         let mut bits = self.open[word] & (bit | (bit - 1));
         // The loop terminates because shard 1 always exists.
         while bits == 0 {
@@ -131,17 +131,17 @@ impl ShardMap {
 
     /// Returns the slots that a shard owns, or `None` for the meta group and for shards that do not
     /// exist.
-    pub fn slots_of(&self, shard: ShardId) -> Option<RangeInclusive<u16>> {
-        let last = self.range_numbers(shard)?.next_back()?;
+    pub fn shard_slots(&self, shard: ShardId) -> Option<RangeInclusive<u16>> {
+        let last = self.slot_range_ids(shard)?.next_back()?;
         Some(
-            *self.max_shards().slots_of_range(shard)?.start()
-                ..=*self.max_shards().slots_of_range(last)?.end(),
+            *self.max_shards().slots_in_range(shard)?.start()
+                ..=*self.max_shards().slots_in_range(last)?.end(),
         )
     }
 
     /// Iterates over the numbers of the slot ranges that a shard owns, starting with the shard's
     /// own number.
-    pub fn range_numbers(
+    pub fn slot_range_ids(
         &self,
         shard: ShardId,
     ) -> Option<impl DoubleEndedIterator<Item = ShardId> + ExactSizeIterator + use<>> {
@@ -154,8 +154,8 @@ impl ShardMap {
 
     /// Returns the number of slot ranges that a shard owns, or 0 for the meta group and for shards
     /// that do not exist.
-    pub fn range_count(&self, shard: ShardId) -> u16 {
-        self.range_numbers(shard).map_or(0, |numbers| numbers.len() as u16)
+    pub fn slot_range_count(&self, shard: ShardId) -> u16 {
+        self.slot_range_ids(shard).map_or(0, |numbers| numbers.len() as u16)
     }
 
     /// Determines which shard executes a command that accesses `keys`.
@@ -211,13 +211,13 @@ mod tests {
     fn an_open_shard_owns_all_ranges_up_to_the_next() {
         let map = growing(8, &[6, 4]);
         assert_eq!(map.shards().collect::<Vec<_>>(), [1, 4, 6].map(ShardId));
-        assert_eq!(map.slots_of(ShardId(1)), Some(0..=6143));
-        assert_eq!(map.slots_of(ShardId(4)), Some(6144..=10239));
-        assert_eq!(map.slots_of(ShardId(6)), Some(10240..=16383));
+        assert_eq!(map.shard_slots(ShardId(1)), Some(0..=6143));
+        assert_eq!(map.shard_slots(ShardId(4)), Some(6144..=10239));
+        assert_eq!(map.shard_slots(ShardId(6)), Some(10240..=16383));
         for closed in [0, 2, 5, 7, 8, 9, 1024, u16::MAX] {
-            assert_eq!(map.slots_of(ShardId(closed)), None, "{closed}");
+            assert_eq!(map.shard_slots(ShardId(closed)), None, "{closed}");
         }
-        assert_eq!(map.range_numbers(ShardId(4)).unwrap().len(), 2);
+        assert_eq!(map.slot_range_ids(ShardId(4)).unwrap().len(), 2);
         assert_eq!(format!("{map:?}"), "of 8: {1, 4, 6}");
     }
 
@@ -226,7 +226,7 @@ mod tests {
         for map in [growing(64, &[]), growing(64, &[64, 2]), growing(1024, &[512, 1024, 513])] {
             let mut next = 0;
             for shard in map.shards() {
-                let slots = map.slots_of(shard).unwrap();
+                let slots = map.shard_slots(shard).unwrap();
                 assert_eq!(*slots.start(), next);
                 next = slots.end() + 1;
                 for number in [*slots.start(), *slots.end()] {
@@ -243,7 +243,7 @@ mod tests {
         let map = ShardMap::from(count);
         assert_eq!((map.count(), map.sharding()), (1024, Sharding::Fixed(count)));
         for shard in count.shards() {
-            assert_eq!(map.slots_of(shard), count.slots_of_range(shard));
+            assert_eq!(map.shard_slots(shard), count.slots_in_range(shard));
         }
         assert_eq!(growing(2, &[2]).sharding(), Sharding::Growing(ShardCount::new(2).unwrap()));
     }

@@ -15,7 +15,7 @@ pub struct ShardSlots {
 impl ShardSlots {
     pub fn all(map: ShardMap) -> impl Iterator<Item = ShardSlots> {
         map.shards().filter_map(move |shard| {
-            Some(ShardSlots { shard, slots: map.slots_of(shard)?.into_inner() })
+            Some(ShardSlots { shard, slots: map.shard_slots(shard)?.into_inner() })
         })
     }
 }

@@ -65,14 +65,14 @@ impl ShardCount {
     }
 
     /// Returns the number of the slot range that contains `slot`.
-    pub fn range_of(self, slot: Slot) -> ShardId {
+    pub fn range_for_slot(self, slot: Slot) -> ShardId {
         // Find the greatest zero-based range index i such that ⌊i · slots / shards⌋ ≤ slot.
         let before = ((u32::from(slot.number()) + 1) * u32::from(self.0) - 1) / SLOTS;
         ShardId(before as u16 + 1)
     }
 
     /// Returns the slots in the range with the given number, or `None` if there is no such range.
-    pub fn slots_of_range(self, shard: ShardId) -> Option<RangeInclusive<u16>> {
+    pub fn slots_in_range(self, shard: ShardId) -> Option<RangeInclusive<u16>> {
         if !(1..=self.0).contains(&shard.0) {
             return None;
         }
@@ -107,7 +107,7 @@ mod tests {
         for count in counts() {
             let mut next = 0;
             for shard in count.shards() {
-                let slots = count.slots_of_range(shard).unwrap();
+                let slots = count.slots_in_range(shard).unwrap();
                 assert_eq!(*slots.start(), next);
                 next = slots.end() + 1;
             }
@@ -118,7 +118,7 @@ mod tests {
     #[test]
     fn sizes_differ_by_one_at_most() {
         for count in counts() {
-            let sizes = count.shards().map(|shard| count.slots_of_range(shard).unwrap().len());
+            let sizes = count.shards().map(|shard| count.slots_in_range(shard).unwrap().len());
             let (least, most) =
                 sizes.fold((usize::MAX, 0), |(low, high), size| (low.min(size), high.max(size)));
             assert!(most - least <= 1, "{count} shards: {least} to {most} slots");
@@ -129,9 +129,9 @@ mod tests {
     fn the_shard_of_a_slot_has_it_in_its_range() {
         for count in counts() {
             for shard in count.shards() {
-                let slots = count.slots_of_range(shard).unwrap();
+                let slots = count.slots_in_range(shard).unwrap();
                 for number in [*slots.start(), *slots.end()] {
-                    assert_eq!(count.range_of(Slot::new(number).unwrap()), shard);
+                    assert_eq!(count.range_for_slot(Slot::new(number).unwrap()), shard);
                 }
             }
         }
@@ -140,7 +140,7 @@ mod tests {
     #[test]
     fn the_meta_group_owns_nothing() {
         let count = ShardCount::new(64).unwrap();
-        assert_eq!(count.slots_of_range(META_GROUP), None);
-        assert_eq!(count.slots_of_range(ShardId(65)), None);
+        assert_eq!(count.slots_in_range(META_GROUP), None);
+        assert_eq!(count.slots_in_range(ShardId(65)), None);
     }
 }

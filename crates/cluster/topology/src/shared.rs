@@ -10,10 +10,10 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct SharedConfig {
-    pub settings: BTreeMap<String, SharedEntry<String>>,
+    pub settings: BTreeMap<String, SharedConfigEntry<String>>,
     /// Each user's rules in `ACL LIST` format with hashed passwords, or `None` if the user was
     /// deleted.
-    pub users: BTreeMap<String, SharedEntry<Option<String>>>,
+    pub users: BTreeMap<String, SharedConfigEntry<Option<String>>>,
     /// Allowlist of users that nodes may load from their local files without a cluster-wide entry,
     /// or `None` to allow all. When the list is set, deleted users need no tombstone entry.
     pub own_users: Option<BTreeSet<String>>,
@@ -23,7 +23,7 @@ pub struct SharedConfig {
 }
 
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct SharedEntry<T> {
+pub struct SharedConfigEntry<T> {
     pub value: T,
     /// The topology epoch in which the value was set. Nodes reapply an entry whenever its epoch
     /// changes, even if the value is the same, which discards local overrides.
@@ -47,7 +47,7 @@ pub struct ConfigProfile {
 
 /// A set of nodes that have identical settings and users.
 #[derive(Clone, Debug)]
-pub struct ProfileGroup {
+pub struct ConfigProfileGroup {
     pub nodes: Vec<u64>,
     pub profile: ConfigProfile,
 }
@@ -55,7 +55,7 @@ pub struct ProfileGroup {
 /// The section of `CLUSTER STATUS` that describes settings and users. It contains no secrets.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct SharedStatus {
+pub struct SharedConfigStatus {
     /// The cluster-wide settings.
     pub settings: BTreeMap<String, String>,
     /// The names of cluster-wide users.

@@ -13,7 +13,7 @@ use parking_lot::{Mutex, MutexGuard};
 use crate::{META_GROUP, ShardCount, ShardId, ShardMap, Sharding, Slot};
 
 #[derive(Debug)]
-pub struct Slots {
+pub struct SlotOwners {
     most: OnceLock<ShardCount>,
     /// The owning shard of each slot. Every command reads this table, without taking a lock.
     owners: Box<[AtomicU16]>,
@@ -22,9 +22,9 @@ pub struct Slots {
     splits: AtomicU32,
 }
 
-impl Default for Slots {
-    fn default() -> Slots {
-        Slots {
+impl Default for SlotOwners {
+    fn default() -> SlotOwners {
+        SlotOwners {
             most: OnceLock::new(),
             owners: (0..Slot::COUNT).map(|_| AtomicU16::new(1)).collect(),
             map: Mutex::default(),
@@ -33,11 +33,11 @@ impl Default for Slots {
     }
 }
 
-impl Slots {
+impl SlotOwners {
     /// Returns the maximum number of shards, or `None` if this node does not belong to a cluster
     /// yet.
     #[inline]
-    pub fn most(&self) -> Option<ShardCount> {
+    pub fn max_shards(&self) -> Option<ShardCount> {
         self.most.get().copied()
     }
 
@@ -52,7 +52,7 @@ impl Slots {
     }
 
     /// Records that these shards exist. Returns whether one of them is new.
-    pub fn open(&self, shards: impl IntoIterator<Item = ShardId>) -> bool {
+    pub fn add_shards(&self, shards: impl IntoIterator<Item = ShardId>) -> bool {
         let mut map = self.lock();
         let Some(map) = map.as_mut() else { return false };
         let mut is_news = false;
@@ -70,7 +70,7 @@ impl Slots {
     }
 
     fn note_owner(&self, map: &ShardMap, shard: ShardId) {
-        for slot in map.slots_of(shard).into_iter().flatten() {
+        for slot in map.shard_slots(shard).into_iter().flatten() {
             self.owners[usize::from(slot)].store(shard.0, Ordering::SeqCst);
         }
     }
@@ -80,19 +80,19 @@ impl Slots {
     }
 
     /// Returns the map of existing shards, or `None` if this node does not belong to a cluster yet.
-    pub fn map(&self) -> Option<ShardMap> {
+    pub fn shard_map(&self) -> Option<ShardMap> {
         *self.lock()
     }
 
     /// Returns whether `shard` is known to exist.
-    pub fn is_open(&self, shard: ShardId) -> bool {
-        self.map().is_some_and(|map| map.has_shard(shard))
+    pub fn has_shard(&self, shard: ShardId) -> bool {
+        self.shard_map().is_some_and(|map| map.has_shard(shard))
     }
 
     /// Returns the shard that owns `slot`, or `None` if this node does not belong to a cluster yet.
     #[inline]
     pub fn shard_of(&self, slot: Slot) -> Option<ShardId> {
-        self.most()?;
+        self.max_shards()?;
         Some(self.owner_of(slot))
     }
 
@@ -105,22 +105,22 @@ impl Slots {
 
     /// Returns the number of shard splits that this node has learned of.
     #[inline]
-    pub fn splits(&self) -> u32 {
+    pub fn split_count(&self) -> u32 {
         self.splits.load(Ordering::SeqCst)
     }
 }
 
 /// Returns the slots that `shard` retains after the shards in `split_off` were split from it, or
 /// `None` for the meta group.
-pub fn slots_of(
-    slots: &Slots,
+pub fn slots_after_splits(
+    slots: &SlotOwners,
     shard: ShardId,
     split_off: &BTreeSet<ShardId>,
 ) -> Option<RangeInclusive<u16>> {
-    let now = slots.map().filter(|_| shard != META_GROUP)?;
+    let now = slots.shard_map().filter(|_| shard != META_GROUP)?;
     let mut own = now.sharding().initial_map();
     [shard].iter().chain(split_off).for_each(|shard| _ = own.add_shard(*shard));
-    own.slots_of(shard)
+    own.shard_slots(shard)
 }
 
 #[cfg(test)]
@@ -131,18 +131,21 @@ mod tests {
     fn a_slot_moves_to_later_shards_in_any_order_of_the_news() {
         let last = Slot::new(Slot::COUNT - 1).unwrap();
         for order in [[22, 43], [43, 22]] {
-            let slots = Slots::default();
-            assert!(!slots.open([ShardId(43)]) && slots.shard_of(last).is_none());
+            let slots = SlotOwners::default();
+            assert!(!slots.add_shards([ShardId(43)]) && slots.shard_of(last).is_none());
             slots.set_sharding(Sharding::DEFAULT);
             assert_eq!(slots.shard_of(last), Some(ShardId(1)));
             for shard in order.map(ShardId) {
-                let before = slots.splits();
-                assert!(slots.open([shard]) && !slots.open([shard, ShardId(1), ShardId(1025)]));
-                assert_eq!(slots.splits(), before + 1);
+                let before = slots.split_count();
+                assert!(
+                    slots.add_shards([shard])
+                        && !slots.add_shards([shard, ShardId(1), ShardId(1025)])
+                );
+                assert_eq!(slots.split_count(), before + 1);
             }
             for slot in 0..Slot::COUNT {
                 let slot = Slot::new(slot).unwrap();
-                assert_eq!(slots.owner_of(slot), slots.map().unwrap().shard_of(slot));
+                assert_eq!(slots.owner_of(slot), slots.shard_map().unwrap().shard_of(slot));
             }
             assert_eq!(slots.owner_of(last), ShardId(43));
         }

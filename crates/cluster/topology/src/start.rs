@@ -32,7 +32,7 @@ pub enum StartupMode {
 
 impl StartupMode {
     /// Returns the peer addresses that the operator supplied for joining.
-    pub fn contacts(&self) -> &[String] {
+    pub fn seed_addresses(&self) -> &[String] {
         match self {
             StartupMode::Resume | StartupMode::Found { .. } => &[],
             StartupMode::Join { member } => std::slice::from_ref(member),

@@ -8,8 +8,8 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-pub use crate::diagnosis::{Diagnosis, UnreachableCause};
-use crate::shared::SharedStatus;
+pub use crate::diagnosis::{ConnectionDiagnosis, UnreachableCause};
+use crate::shared::SharedConfigStatus;
 use crate::{ClusterVersion, Outage, ShardId};
 
 /// The overall health of a cluster: whether it is serving requests, and whether it would survive a
@@ -46,7 +46,7 @@ pub struct HealthSummary {
     /// Number of shards with a replica move in progress.
     pub moves: usize,
     /// The cluster's current problems, most severe first.
-    pub problems: Vec<Problem>,
+    pub problems: Vec<HealthProblem>,
     /// The shards that are currently unavailable, with the reason for each.
     pub outages: Vec<ShardOutage>,
     /// Nodes with a data replica that is running but not yet caught up enough to stand in for
@@ -55,7 +55,7 @@ pub struct HealthSummary {
     pub behind: BTreeSet<u64>,
     /// The nodes to which other nodes cannot connect, each with the cause.
     #[serde(skip_serializing_if = "Vec::is_empty")]
-    pub unreachable: Vec<Diagnosis>,
+    pub unreachable: Vec<ConnectionDiagnosis>,
 }
 
 impl fmt::Display for HealthSummary {
@@ -104,7 +104,7 @@ impl From<OutageReason> for Outage {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Problem {
+pub struct HealthProblem {
     pub what: String,
     /// What the operator should do, or `None` if no action is needed or another problem already
     /// lists it.
@@ -135,12 +135,12 @@ pub struct ClusterStatus {
     /// The cluster-wide settings and users. Omitted in the web console, which shows the status
     /// without authentication.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub configuration: Option<SharedStatus>,
+    pub configuration: Option<SharedConfigStatus>,
 }
 
 impl ClusterStatus {
     /// Returns the single data group of a replicated server, or `None` for a sharded cluster.
-    pub fn replicated_data(&self) -> Option<&ShardStatus> {
+    pub fn replicated_shard_status(&self) -> Option<&ShardStatus> {
         self.shards.last().filter(|_| self.mode == crate::Mode::Replicated)
     }
 
@@ -250,7 +250,7 @@ pub struct MoveStatus {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
-pub enum MissingReason {
+pub enum MissingReplicaReason {
     Unreachable,
     DiskFull,
     /// The node's store is corrupt.
@@ -269,24 +269,24 @@ pub enum MissingReason {
     Stopped,
 }
 
-impl MissingReason {
+impl MissingReplicaReason {
     /// Returns whether the replica is a voter that is still too far behind to stand in for another.
     pub fn is_catching_up(self) -> bool {
-        matches!(self, MissingReason::CatchingUp | MissingReason::Behind)
+        matches!(self, MissingReplicaReason::CatchingUp | MissingReplicaReason::Behind)
     }
 }
 
-impl fmt::Display for MissingReason {
+impl fmt::Display for MissingReplicaReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            MissingReason::Unreachable => "unreachable",
-            MissingReason::DiskFull => "disk full",
-            MissingReason::Corrupt => "damaged",
-            MissingReason::Removed => "removed",
-            MissingReason::CatchingUp => "catching up",
-            MissingReason::Behind => "behind",
-            MissingReason::Silent => "silent",
-            MissingReason::Stopped => "stopped",
+            MissingReplicaReason::Unreachable => "unreachable",
+            MissingReplicaReason::DiskFull => "disk full",
+            MissingReplicaReason::Corrupt => "damaged",
+            MissingReplicaReason::Removed => "removed",
+            MissingReplicaReason::CatchingUp => "catching up",
+            MissingReplicaReason::Behind => "behind",
+            MissingReplicaReason::Silent => "silent",
+            MissingReplicaReason::Stopped => "stopped",
         })
     }
 }
@@ -295,7 +295,7 @@ impl fmt::Display for MissingReason {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MissingReplica {
     pub node: u64,
-    pub reason: MissingReason,
+    pub reason: MissingReplicaReason,
     /// Seconds for which the replica has been missing or by which it lags, if known.
     pub seconds: Option<u64>,
 }

@@ -58,7 +58,7 @@ pub fn place_replicas(topology: &mut Topology, shard: u16, voters: &[u64]) {
 
 /// Generates an arbitrary topology change. Node and shard ids are drawn from a small range, so that
 /// many changes are valid.
-pub fn any_change() -> impl Strategy<Value = TopologyChange> {
+pub fn arbitrary_change() -> impl Strategy<Value = TopologyChange> {
     let node = || (1..8_u64).prop_map(NodeId);
     let shard = || (0..5_u16).prop_map(ShardId);
     let nodes = || proptest::collection::btree_set(node(), 0..4);

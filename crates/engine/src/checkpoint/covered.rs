@@ -37,7 +37,7 @@ impl CoveredSegments<'_> {
         let appender = log_end.lock();
         let keyspaces = contents.keyspaces.all().into_iter();
         let keyspaces = keyspaces.map(|keyspace| {
-            let removed = keyspace.invalidated_up_to();
+            let removed = keyspace.last_invalidated_sequence();
             (keyspace, removed)
         });
         let keyspaces = keyspaces.collect();
@@ -46,7 +46,7 @@ impl CoveredSegments<'_> {
         // Ignore preallocated empty segments, because they contain no records that could follow a
         // pending entry.
         let is_used = |segment: &&Arc<Segment>| {
-            segment.role == SegmentRole::Log && segment.records_length() > 0
+            segment.role == SegmentRole::Log && segment.total_record_bytes() > 0
         };
         let newest = all.iter().filter(is_used).map(|log| log.id).max();
         let gap = replicas.first_unapplied_segment().filter(|pending| Some(*pending) != newest);
@@ -58,7 +58,7 @@ impl CoveredSegments<'_> {
                 covered: segment.applied_offset(),
                 replay: if whole { ReplayExtent::Whole } else { ReplayExtent::Rest },
                 synced: segment.synced(),
-                usage: segment.usage_with_copied_as_stale(),
+                usage: segment.effective_usage(),
             };
             match (segment.role, gap) {
                 // This segment will be replayed in full, which recomputes its usage.
@@ -90,7 +90,7 @@ impl CoveredSegments<'_> {
         index: &Index,
         table: TableNumber,
     ) -> (Vec<Entry>, Vec<DisplacedEntry>) {
-        let (mut entries, mut displaced) = index.entries_with_displaced(table);
+        let (mut entries, mut displaced) = index.entries_including_displaced(table);
         entries.truncate(entries.len() - displaced.len());
         displaced.retain(|displaced| self.covers(displaced.entry.location()));
         (entries, displaced)

@@ -20,7 +20,7 @@ use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, Location};
 use crate::keyspaces::KeyspaceState;
 use crate::keyspaces::key_index::KeyIndex;
-use crate::ordered::{EntryHead, HEAD_WORDS, Snapshot, StoredLeaf, Tree, WITH_HEADS};
+use crate::ordered::{HEAD_WORDS, InlineKeyPrefix, Snapshot, StoredLeaf, Tree, WITH_HEADS};
 use crate::reclaim::pin;
 use crate::record::{u32_at, u64_at};
 use crate::throttle::Throttle;
@@ -116,7 +116,7 @@ fn decode(bytes: &[u8]) -> Option<(StoredLeaf, &[u8])> {
     let (entries, rest) = rest.split_at_checked(usize::from(header[5] & !WITH_HEADS) * 8)?;
     let length = if header[5] & WITH_HEADS == 0 { 0 } else { entries.len() * HEAD_WORDS };
     let (heads, rest) = rest.split_at_checked(length)?;
-    let head = |bytes| EntryHead(std::array::from_fn(|word| u64_at(bytes, 8 * word)));
+    let head = |bytes| InlineKeyPrefix(std::array::from_fn(|word| u64_at(bytes, 8 * word)));
     let heads = heads.chunks_exact(8 * HEAD_WORDS).map(head).collect();
     let entries: Vec<u64> = entries.chunks_exact(8).map(|entry| u64_at(entry, 0)).collect();
     let leaf =
@@ -208,7 +208,7 @@ pub fn restore(
 
 /// Appends the record locations in a block to `found`, skipping those outside the segments in
 /// `places`.
-pub fn add_locations(
+pub fn collect_record_locations(
     file: &[u8],
     block: &Range<u64>,
     places: &SlotRemapping,

@@ -56,7 +56,7 @@ impl Checkpoint {
     /// Returns [`Error::Corrupt`], [`Error::NewerFormat`] or [`Error::Io`] if the checkpoint is
     /// unusable. The store can always be opened without it.
     pub fn load(disk: &dyn Disk, names: &StorePaths, store: u64) -> Result<Option<Checkpoint>> {
-        let path = names.checkpoint();
+        let path = names.checkpoint_path();
         let file = match disk.open(&path, Access::ReadOnly) {
             Ok(file) => file,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(None),
@@ -122,7 +122,8 @@ impl Checkpoint {
             };
             let keyspace = keyspaces.get(stored.keyspace, &guard);
             let is_current = |keyspace: &&Arc<KeyspaceState>| {
-                keyspace.invalidated_up_to() == stored.removed && keyspace.kind == stored.kind
+                keyspace.last_invalidated_sequence() == stored.removed
+                    && keyspace.kind == stored.kind
             };
             match keyspace.filter(is_current).map(|keyspace| &keyspace.index) {
                 Some(KeyIndex::Ordered(tree)) => {
@@ -145,7 +146,13 @@ impl Checkpoint {
                 }
                 None if stored.kind == KeyspaceKind::Ordered => {
                     for block in &stored.parts {
-                        leaves::add_locations(&all, block, &covered, path, &mut abandoned)?;
+                        leaves::collect_record_locations(
+                            &all,
+                            block,
+                            &covered,
+                            path,
+                            &mut abandoned,
+                        )?;
                     }
                 }
                 None => {
@@ -174,8 +181,10 @@ fn displace(
     let hash = KeyHash::of(seed, by);
     let is_valid = hash.tag() == entry.tag()
         && !index.contains(&pin(), hash, entry.location())
-        && index.displaced(hash.table(), *entry).is_none();
-    is_valid.then(|| index.writer().displace(hash, by, entry.location(), &keyspaces.backlog.bytes))
+        && index.find_displaced_entry(hash.table(), *entry).is_none();
+    is_valid.then(|| {
+        index.writer().save_displaced_entry(hash, by, entry.location(), &keyspaces.backlog.bytes)
+    })
 }
 
 /// Maps a segment's slot in the checkpoint to its current slot and the end offset of its usable
@@ -189,7 +198,7 @@ pub(super) fn remap_entry(bits: u64, places: &SlotRemapping) -> Option<Option<En
     let location = entry.location();
     match places.get(usize::from(location.slot().0)).copied().flatten() {
         Some((slot, end)) if location.offset() < end => {
-            Some(Some(entry.with_location(location.in_slot(slot)?)))
+            Some(Some(entry.with_location(location.with_slot(slot)?)))
         }
         _ => Some(None),
     }

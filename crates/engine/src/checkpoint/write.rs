@@ -33,19 +33,19 @@ impl Checkpointer {
     /// Writes a checkpoint like [`write`](Checkpointer::write), but throttled so that commits do
     /// not have to wait for the disk.
     pub fn write_in_background(&self) -> Result<()> {
-        self.write_during_maintenance(&mut self.maintenance.lock())
+        self.write_with_lock_held(&mut self.maintenance.lock())
     }
 
     /// Writes a checkpoint like [`write_in_background`](Checkpointer::write_in_background), for a
     /// caller that already holds the maintenance lock. All records that the caller has copied must
     /// have been applied to the index.
-    pub fn write_during_maintenance(&self, survivors: &mut CompactionWriter) -> Result<()> {
+    pub fn write_with_lock_held(&self, survivors: &mut CompactionWriter) -> Result<()> {
         let budget = self.options.compaction_budget / SHARE_OF_BUDGET;
         self.write_throttled(survivors, self.throttle(budget.max(1)).with_cpu_yielding(1.0))
     }
 
     /// Writes a checkpoint like
-    /// [`write_during_maintenance`](Checkpointer::write_during_maintenance), at the rate that
+    /// [`write_with_lock_held`](Checkpointer::write_with_lock_held), at the rate that
     /// `throttle` allows.
     pub fn write_throttled(
         &self,
@@ -59,11 +59,10 @@ impl Checkpointer {
             Ok(()) => appended,
             Err(_) => {
                 // Remove the partial file, because other writes may need the disk space.
-                let _ = self
-                    .contents
-                    .segments
-                    .disk
-                    .remove(&temporary_path_for(&self.contents.segments.names.checkpoint()));
+                let _ =
+                    self.contents.segments.disk.remove(&temporary_path_for(
+                        &self.contents.segments.names.checkpoint_path(),
+                    ));
                 // Delay the retry until the log has grown by another quarter of the checkpoint
                 // interval.
                 appended.saturating_sub(self.options.checkpoint_interval / 4 * 3)
@@ -90,7 +89,7 @@ impl Checkpointer {
         let next_sequence = segments.next_sequence();
         let disk = &*segments.disk;
         let names = &segments.names;
-        let path = temporary_path_for(&names.checkpoint());
+        let path = temporary_path_for(&names.checkpoint_path());
         let _ = disk.remove(&path);
         let copies: Vec<_> =
             covered.keyspaces.iter().map(|(it, _)| OrderedIndexSnapshot::of(it)).collect();
@@ -136,7 +135,7 @@ impl Checkpointer {
             out.put_keyspace(REMOVALS, 0, covered.removals)?;
         }
         if !displaced.is_empty() {
-            out.put_displaced(&displaced)?;
+            out.put_displaced_entries(&displaced)?;
         }
         // The records must be durable before the checkpoint that refers to them.
         self.syncer.sync()?;
@@ -149,7 +148,7 @@ impl Checkpointer {
             // count as expired after a crash.
             segments.save_manifest()?;
         }
-        disk.rename(&path, &names.checkpoint()).map_err(|e| Error::io("rename", &path, e))?;
+        disk.rename(&path, &names.checkpoint_path()).map_err(|e| Error::io("rename", &path, e))?;
         disk.sync_directory(names.folder()).map_err(|e| Error::io("sync", names.folder(), e))?;
         for record in records {
             if let Some(segment) = segments.by_id(record.id) {
@@ -179,7 +178,7 @@ fn put_tables(
             out.put_table(keyspace, table, &[])?;
             continue;
         }
-        next_used = index.used_table_after(table);
+        next_used = index.next_nonempty_table(table);
         let (entries, displaced) = covered.table_entries(index, table);
         displaced.iter().for_each(|it| displaced::encode(all_displaced, keyspace, it));
         out.put_table(keyspace, table, &entries)?;

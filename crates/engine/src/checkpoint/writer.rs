@@ -62,7 +62,7 @@ impl CheckpointWriter {
         self.put(&checksum.to_le_bytes())
     }
 
-    pub(super) fn put_displaced(&mut self, entries: &[u8]) -> Result<()> {
+    pub(super) fn put_displaced_entries(&mut self, entries: &[u8]) -> Result<()> {
         self.put_keyspace(DISPLACED, 0, entries.len() as u64)?;
         entries.chunks(CHUNK).try_for_each(|chunk| self.put(chunk))?;
         self.put(&crc32c::crc32c(entries).to_le_bytes())

@@ -16,7 +16,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::choose::{BUSY_SEGMENTS, SegmentSurvey, may_rewrite};
+use super::choose::{STALE_SEGMENTS_ALLOWED_WHEN_BUSY, SegmentSurvey, may_rewrite};
 use super::{CompactionGoal, Compactor};
 use crate::log::Segment;
 use crate::log::credit::{GarbagePressure, MAX_WAIT};
@@ -53,14 +53,15 @@ impl GarbageLevel {
             let garbage = survey.reclaimable_bytes(segment);
             let copied = segment.copied_bytes(&segment.usage());
             originals += copied;
-            needed += segment.records_length().saturating_sub(garbage + copied);
+            needed += segment.total_record_bytes().saturating_sub(garbage + copied);
             if garbage > 0 && may_rewrite(compactor, segment, CompactionGoal::Busy, now) {
                 freeable += garbage;
             }
         }
         // Allow the log to grow 25 % beyond the size at which compaction is triggered.
         let longest = needed * 125 / (100 - u64::from(options.compaction_trigger));
-        let limit = (longest - needed).max(options.segment_size * BUSY_SEGMENTS / 8 * 9);
+        let limit =
+            (longest - needed).max(options.segment_size * STALE_SEGMENTS_ALLOWED_WHEN_BUSY / 8 * 9);
         GarbageLevel { freeable, originals, limit }
     }
 
@@ -81,9 +82,9 @@ impl GarbageLevel {
 
 /// Returns how many bytes throttled writers may append for each byte that compaction reads or
 /// writes while rewriting `victim`.
-pub(super) fn credit_rate(survey: &SegmentSurvey, victim: &Segment) -> f64 {
+pub(super) fn write_credit_rate(survey: &SegmentSurvey, victim: &Segment) -> f64 {
     let garbage = survey.reclaimable_bytes(victim);
-    let length = victim.records_length();
+    let length = victim.total_record_bytes();
     CREDITED_FRACTION * garbage as f64 / (length + length.saturating_sub(garbage)).max(1) as f64
 }
 
@@ -96,9 +97,9 @@ impl Compactor {
         }
         let credit = &self.segments.credit;
         self.measured_at.store(credit.appended_bytes(), Ordering::Relaxed);
-        let was_urgent = credit.is_urgent();
+        let was_urgent = credit.is_compaction_urgent();
         credit.set_pressure(GarbageLevel::measure(self).pressure());
-        if credit.is_urgent() && !was_urgent {
+        if credit.is_compaction_urgent() && !was_urgent {
             self.signals.wake_maintenance();
         }
     }
@@ -114,7 +115,7 @@ impl Compactor {
     /// Blocks a throttled writer until compaction has made enough progress. Writes that only remove
     /// keys are never blocked. The caller must not hold the appender lock.
     #[inline]
-    pub fn await_credit(&self, claim: impl FnOnce() -> SpaceClaim) {
+    pub fn wait_for_write_credit(&self, claim: impl FnOnce() -> SpaceClaim) {
         if self.segments.credit.is_exhausted() && claim() == SpaceClaim::Growth {
             self.sleep_without_credit();
         }
@@ -125,7 +126,9 @@ impl Compactor {
         for _ in 0..MAX_WAIT.as_millis() / RETRY_DELAY.as_millis() {
             // Do not block a write made from a compaction progress callback, because it would be
             // waiting for its own thread.
-            if !self.segments.credit.is_exhausted() || self.maintenance.check_may_lock().is_err() {
+            if !self.segments.credit.is_exhausted()
+                || self.maintenance.check_not_reentrant().is_err()
+            {
                 return;
             }
             std::thread::sleep(RETRY_DELAY);

@@ -6,13 +6,13 @@ use std::time::Duration;
 use super::{CompactionGoal, Compactor};
 use crate::compression::Dictionary;
 use crate::ids::{SegmentId, Sequence};
-use crate::log::reserve::TOLERATED_TOMBSTONES;
+use crate::log::reserve::TOMBSTONE_TOLERANCE_DIVISOR;
 use crate::log::{Segment, Segments};
 use crate::manifest::SegmentRole;
 use crate::options::Options;
 
 /// Percentage of stale data that an idle store tolerates before it compacts.
-pub(super) const IDLE_TRIGGER: u64 = 8;
+pub(super) const IDLE_STALE_PERCENT_THRESHOLD: u64 = 8;
 /// Percentage of tombstones in the log at which old segments are rewritten to get rid of them.
 const TOMBSTONE_TRIGGER: u64 = 10;
 /// A full compaction rewrites old segments if tombstones exceed the log size divided by this value.
@@ -24,7 +24,7 @@ const SMALL_SEGMENTS: usize = 8;
 /// Amount of stale data, in segments, that a busy store tolerates even if its log is small. Waiting
 /// pays off because fewer live records remain to be copied. The space is reclaimed once the store
 /// is idle.
-pub(super) const BUSY_SEGMENTS: u64 = 4;
+pub(super) const STALE_SEGMENTS_ALLOWED_WHEN_BUSY: u64 = 4;
 
 pub(super) struct VictimSegment {
     pub segment: Arc<Segment>,
@@ -79,7 +79,7 @@ impl SegmentSurvey {
 
     /// Returns the sequence number below which tombstones in `victim` can be dropped, because all
     /// other segments were created after them.
-    pub fn tombstone_floor(&self, victim: &Segment) -> Sequence {
+    pub fn tombstone_gc_threshold(&self, victim: &Segment) -> Sequence {
         let twins = || self.all.iter().any(|s| s.id != victim.id && s.born == self.births[0]);
         if victim.born == self.births[0] && !twins() { self.births[1] } else { self.births[0] }
     }
@@ -88,12 +88,12 @@ impl SegmentSurvey {
     pub fn reclaimable_bytes(&self, segment: &Segment) -> u64 {
         let usage = segment.usage();
         let droppable =
-            usage.tombstones > 0 && usage.newest_tombstone < self.tombstone_floor(segment);
+            usage.tombstones > 0 && usage.newest_tombstone < self.tombstone_gc_threshold(segment);
         let tombstones = if droppable { usage.tombstones } else { 0 };
         let garbage = usage.stale + tombstones;
         // The segment's dictionary becomes garbage only once all of its other records are garbage.
         if garbage >= segment.end().saturating_sub(segment.data_start()) {
-            segment.records_length()
+            segment.total_record_bytes()
         } else {
             garbage
         }
@@ -101,11 +101,11 @@ impl SegmentSurvey {
 
     /// Returns the reclaimable fraction of `segment`, in thousandths.
     pub fn garbage_per_mille(&self, segment: &Segment) -> u64 {
-        self.reclaimable_bytes(segment) * 1000 / segment.records_length().max(1)
+        self.reclaimable_bytes(segment) * 1000 / segment.total_record_bytes().max(1)
     }
 
-    pub fn records_length(&self) -> u64 {
-        self.all.iter().map(|segment| segment.records_length()).sum()
+    pub fn total_record_bytes(&self) -> u64 {
+        self.all.iter().map(|segment| segment.total_record_bytes()).sum()
     }
 
     /// Chooses the next segment to rewrite, or returns `None` if no rewrite is worthwhile. The
@@ -139,19 +139,20 @@ impl SegmentSurvey {
         // would trigger endless rewrites of other segments.
         let released = || self.all.iter().filter(|segment| !segment.has_retained_log_entries());
         let stale: u64 = released().map(|segment| self.reclaimable_bytes(segment)).sum();
-        let released: u64 = released().map(|segment| segment.records_length()).sum();
+        let released: u64 = released().map(|segment| segment.total_record_bytes()).sum();
         let (trigger, least_share) = match effort {
             CompactionGoal::Busy => (u64::from(compactor.options.compaction_trigger), 50),
-            CompactionGoal::Idle => {
-                (IDLE_TRIGGER.min(u64::from(compactor.options.compaction_trigger)), 50)
-            }
+            CompactionGoal::Idle => (
+                IDLE_STALE_PERCENT_THRESHOLD.min(u64::from(compactor.options.compaction_trigger)),
+                50,
+            ),
             CompactionGoal::Full | CompactionGoal::Gather | CompactionGoal::Shrink => (0, 1),
             CompactionGoal::ForWrites => (0, 10),
             CompactionGoal::ForRemoves => (0, 0),
         };
         let worthwhile = match effort {
             CompactionGoal::Busy if !compactor.saves_space() => {
-                compactor.options.segment_size * BUSY_SEGMENTS
+                compactor.options.segment_size * STALE_SEGMENTS_ALLOWED_WHEN_BUSY
             }
             _ => 0,
         };
@@ -163,9 +164,11 @@ impl SegmentSurvey {
         {
             return Some(anywhere(most));
         }
-        let length = self.records_length();
+        let length = self.total_record_bytes();
         let allowed = match effort {
-            CompactionGoal::ForWrites | CompactionGoal::ForRemoves => length / TOLERATED_TOMBSTONES,
+            CompactionGoal::ForWrites | CompactionGoal::ForRemoves => {
+                length / TOMBSTONE_TOLERANCE_DIVISOR
+            }
             CompactionGoal::Full | CompactionGoal::Gather | CompactionGoal::Shrink => {
                 length / FULL_TOMBSTONES
             }
@@ -181,7 +184,8 @@ impl SegmentSurvey {
         }
         oldest.or_else(|| {
             let small = small_segment_threshold(&compactor.segments);
-            let is_small = |s: &&Arc<Segment>| s.records_length() < small && Some(s.id) != output;
+            let is_small =
+                |s: &&Arc<Segment>| s.total_record_bytes() < small && Some(s.id) != output;
             let small: Vec<_> = self.all.iter().filter(eligible).filter(is_small).collect();
             (small.len() > SMALL_SEGMENTS).then(|| anywhere(small[0]))
         })
@@ -225,7 +229,7 @@ pub(super) fn may_rewrite(
     segment.is_compactable()
         && !segment.is_compaction_paused(now)
         && (effort == CompactionGoal::ForRemoves || !has_kept_changes(segment, &compactor.options))
-        && compactor.replicas.has_newer_states_than(segment)
+        && compactor.replicas.are_state_records_superseded(segment)
 }
 
 /// Returns whether a sealed segment may contain records that are still within the

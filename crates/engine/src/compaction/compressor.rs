@@ -47,7 +47,7 @@ struct BestDictionary {
 
 /// How long a decision not to compress a segment remains in effect.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum DecisionScope {
+pub(super) enum SkipCompressionScope {
     /// The decision applies to one rewrite, whose output is evaluated again later.
     ForNow,
     /// The decision applies until the store is closed, so a new dictionary is trained before giving
@@ -70,7 +70,7 @@ impl fmt::Debug for Compressor {
 
 impl Compressor {
     /// Chooses the dictionary for the records copied from `victim`. `suited` is the result of
-    /// [`suitable_dictionary`](Compressor::suitable_dictionary), if the caller already has it.
+    /// [`find_suitable_dictionary`](Compressor::find_suitable_dictionary), if the caller already has it.
     ///
     /// # Errors
     /// Returns [`Error::Io`](crate::Error::Io) if the victim cannot be read.
@@ -84,9 +84,9 @@ impl Compressor {
         let open = output.and_then(|it| it.dictionary.get());
         let is_wanted = own.is_some() || compactor.should_compress();
         if suited.is_none() && is_wanted && compactor.is_low_on_disk_space() {
-            return Ok(self.prepare_without_growth(victim, output));
+            return Ok(self.select_dictionary_low_space(victim, output));
         }
-        if compactor.never_compresses() {
+        if compactor.is_compression_disabled() {
             self.next = None;
             return Ok(if open.is_some() {
                 OpenOutputAction::End
@@ -98,12 +98,12 @@ impl Compressor {
         // be the only reason that it fits.
         self.next = match suited {
             None if is_wanted => self
-                .suitable_dictionary(compactor, victim, DecisionScope::ForNow)?
+                .find_suitable_dictionary(compactor, victim, SkipCompressionScope::ForNow)?
                 .or_else(|| own.cloned()),
             suited => suited,
         };
-        let is_small =
-            victim.records_length() < super::choose::small_segment_threshold(&compactor.segments);
+        let is_small = victim.total_record_bytes()
+            < super::choose::small_segment_threshold(&compactor.segments);
         Ok(if is_small && open.is_some() {
             OpenOutputAction::Continue
         } else {
@@ -113,14 +113,14 @@ impl Compressor {
 
     /// Variant of [`prepare`](Compressor::prepare) for a nearly full disk. It reuses the victim's
     /// dictionary so that the copies do not grow.
-    pub fn prepare_without_growth(
+    pub fn select_dictionary_low_space(
         &mut self,
         victim: &Segment,
         output: Option<&Segment>,
     ) -> OpenOutputAction {
         self.next = victim.dictionary.get().cloned();
         // An empty output segment may have been assigned a dictionary that it has not written yet.
-        let is_due = |it: &Segment| it.records_length() == 0 && it.dictionary.get().is_some();
+        let is_due = |it: &Segment| it.total_record_bytes() == 0 && it.dictionary.get().is_some();
         if self.next.is_none() && output.is_some_and(is_due) {
             return OpenOutputAction::End;
         }
@@ -142,18 +142,19 @@ impl Compressor {
     ///
     /// # Errors
     /// Returns [`Error::Io`](crate::Error::Io) if the segment cannot be read.
-    pub fn suitable_dictionary(
+    pub fn find_suitable_dictionary(
         &mut self,
         compactor: &Compactor,
         segment: &Segment,
-        verdict: DecisionScope,
+        verdict: SkipCompressionScope,
     ) -> Result<Option<Arc<Dictionary>>> {
         let sample = CompressionSample::of(&compactor.contents, segment)?;
-        let share = sample.compressible_share();
+        let share = sample.compressible_fraction();
         if share < MIN_SAVING {
             return Ok(None);
         }
-        let enough = if verdict == DecisionScope::Final { 1.0 - MIN_SAVING / share } else { 1.0 };
+        let enough =
+            if verdict == SkipCompressionScope::Final { 1.0 - MIN_SAVING / share } else { 1.0 };
         let segment_size = compactor.options.segment_size;
         let Some((dictionary, ratio)) = self.best_for(&sample, enough, segment_size) else {
             return Ok(None);
@@ -181,8 +182,9 @@ impl Compressor {
                 return known;
             }
         }
-        let trained =
-            sample.train(segment_size).map(|it| (sample.compression_ratio(&it), Arc::new(it)));
+        let trained = sample
+            .train_dictionary(segment_size)
+            .map(|it| (sample.compression_ratio(&it), Arc::new(it)));
         // Require a clear improvement, because each new dictionary uses memory and seals an output
         // segment early.
         let limit =

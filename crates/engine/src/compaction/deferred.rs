@@ -161,10 +161,7 @@ impl DeferredRecords {
             };
             let record = (item[ORIGIN] & HAS_RECORD != 0).then(|| {
                 let bytes = &item[SECTION + sort_key(item).len()..];
-                Header::decode(bytes)
-                    .expect("it was just encoded")
-                    .view(bytes)
-                    .without_decompression()
+                Header::decode(bytes).expect("it was just encoded").view(bytes).into_raw_record()
             });
             (u64::from(u32_at(item, 0)), origin, record)
         })

@@ -111,7 +111,7 @@ impl Defragmenter {
     ///
     /// # Errors
     /// Fails in the same cases as [`Compactor::run_background`].
-    pub fn run_bounded(
+    pub fn run_within_garbage_limit(
         &mut self,
         compactor: &Compactor,
         effort: CompactionGoal,
@@ -164,7 +164,7 @@ impl Defragmenter {
         progress: &mut dyn FnMut(Progress),
     ) -> Result<Compacted> {
         let all = compactor.segments.all();
-        let log: u64 = all.iter().map(|segment| segment.records_length()).sum();
+        let log: u64 = all.iter().map(|segment| segment.total_record_bytes()).sum();
         let mut gathering =
             Defragmenter { newest: all.last().map(|it| it.id), ..Default::default() };
         drop(all);
@@ -183,7 +183,7 @@ impl Defragmenter {
                 return Ok(gathering.done);
             }
             progress(Progress { done, total: done.max(log) });
-            compactor.free_removed_files();
+            compactor.reclaim_deleted_files();
         }
     }
 
@@ -209,7 +209,7 @@ impl Defragmenter {
         drop(keyspaces);
         if !has_keys && self.job.is_none()
             || compactor.signals.is_stopping()
-            || compactor.segments.snapshots.any_active()
+            || compactor.segments.snapshots.has_active_snapshots()
         {
             return Ok(ControlFlow::Break(()));
         }
@@ -250,7 +250,7 @@ impl Defragmenter {
     ) -> Result<Option<Job>> {
         let segment = segments.pop().and_then(|id| compactor.segments.by_id(id));
         if let Some(segment) = segment.filter(|segment| may_defragment(compactor, segment)) {
-            let length = segment.records_length();
+            let length = segment.total_record_bytes();
             let before = self.done;
             let victim = VictimSegment { segment, output: OutputConstraint::Any };
             survivors.compact(compactor, &victim, effort, &mut self.done)?;
@@ -273,7 +273,7 @@ impl Defragmenter {
         let step = merge.step(compactor, survivors, throttle);
         // Discard unwritten copies, because they are only valid at their intended offset in the
         // current output segment.
-        survivors.discard();
+        survivors.discard_buffer();
         if let Ok(ControlFlow::Continue(copied)) = step {
             self.merged += copied;
             compactor.gathered.fetch_add(copied, Ordering::Relaxed);
@@ -307,7 +307,7 @@ impl Defragmenter {
         let to_merge = || choose((0..candidates.len()).filter(is_sorted).collect());
         let mut chosen = if self.has_sorted { to_merge() } else { Vec::new() };
         if chosen.is_empty() {
-            chosen = plan::worthwhile_segments(&sample, (0..candidates.len()).collect(), gain);
+            chosen = plan::segments_worth_merging(&sample, (0..candidates.len()).collect(), gain);
             chosen.retain(|number| !is_sorted(number));
             chosen.truncate(MAX_SOURCES as usize);
         }
@@ -335,10 +335,11 @@ impl Defragmenter {
         effort: CompactionGoal,
     ) -> Vec<Arc<Segment>> {
         let Compactor { options, replicas, log_end, .. } = compactor;
-        let may_end_log =
-            effort == CompactionGoal::Idle && options.keep_changes.is_zero() && !replicas.in_use();
+        let may_end_log = effort == CompactionGoal::Idle
+            && options.keep_changes.is_zero()
+            && !replicas.is_in_use();
         let active =
-            log_end.lock().active_segment().map(|active| (active.id, active.records_length()));
+            log_end.lock().active_segment().map(|active| (active.id, active.total_record_bytes()));
         let active = active
             .filter(|(_, length)| may_end_log && *length >= options.segment_size / PART_OF_SEGMENT);
         let open = [active.map(|(id, _)| id), survivors.output_segment_id()];

@@ -14,13 +14,13 @@ use crate::log::Segment;
 use crate::reclaim::pin;
 use crate::record::{BatchPosition, Record, RecordKind};
 use crate::replicated::tables::Replicas;
+use crate::store::changes::meter::MeterReporter;
 use crate::store::contents::StoreContents;
-use crate::store::deadline::DeadlineRecordInfo;
-use crate::store::meter::MeterReporter;
+use crate::store::write::deadline::DeadlineRecordInfo;
 
 /// What compaction does with a record of the segment being rewritten.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Disposition {
+pub(super) enum RecordDisposition {
     /// Copy the record unchanged.
     Keep,
     /// Copy the record with a newer deadline. The copy replaces the `Deadline` record that set it.
@@ -49,7 +49,7 @@ pub(super) struct OriginTracker {
 
 impl OriginTracker {
     /// Advances to `record` and returns its origin.
-    pub(super) fn origin_of_next(&mut self, record: &Record<'_>) -> RecordOrigin {
+    pub(super) fn classify_next_record(&mut self, record: &Record<'_>) -> RecordOrigin {
         let origin =
             if record.kind == RecordKind::Entry { RecordOrigin::Entry } else { self.current };
         self.current =
@@ -62,7 +62,7 @@ impl OriginTracker {
     /// The skipped data may have included the first record of a batch, which identifies the kind of
     /// batch. The remaining records are assumed to belong to a replicated log entry, because the
     /// tombstones of a truncated entry must not be kept. The assumption is harmless otherwise,
-    /// since other tombstones in such a segment shadow nothing (see [`can_discard`]).
+    /// since other tombstones in such a segment shadow nothing (see [`can_discard_corrupt_range`]).
     pub(super) fn skip_corruption(&mut self) {
         self.current = RecordOrigin::Entry;
     }
@@ -79,7 +79,7 @@ impl OriginTracker {
 /// | an expired `Set` that was removed from the index | no expiring record was ever counted in this segment |
 /// | entries and states of replicated logs | a segment is not rewritten while these are needed |
 /// | a value that a later record refers to | no reference to this segment was ever found |
-pub(super) fn can_discard(
+pub(super) fn can_discard_corrupt_range(
     contents: &StoreContents,
     victim: &Segment,
     part: Range<u64>,
@@ -90,7 +90,7 @@ pub(super) fn can_discard(
     hides_nothing
         && usage.expiring == 0
         && !usage.is_referenced
-        && contents.live_records_in(victim, part).next().is_none()
+        && contents.live_record_offsets(victim, part).next().is_none()
 }
 
 /// Decides whether to keep the record at `location`. Tombstones with a sequence number below
@@ -105,16 +105,16 @@ pub(super) fn decide_disposition(
     origin: RecordOrigin,
     location: Location,
     floor: Sequence,
-) -> Result<Disposition> {
+) -> Result<RecordDisposition> {
     // These records are never copied: a segment is only rewritten once its log entries are no
     // longer needed and newer states exist elsewhere, and the output has its own dictionary.
     if matches!(record.kind, RecordKind::Entry | RecordKind::State | RecordKind::Dictionary) {
-        return Ok(Disposition::Drop);
+        return Ok(RecordDisposition::Drop);
     }
     let hash = contents.hash(record.key);
     let guard = pin();
     let Some(keyspace) = contents.keyspaces.get(record.keyspace, &guard) else {
-        return Ok(Disposition::Drop);
+        return Ok(RecordDisposition::Drop);
     };
     let live =
         record.kind.has_value() && keyspace.index.contains(&guard, hash, record.key, location);
@@ -122,36 +122,36 @@ pub(super) fn decide_disposition(
         && !live
         && let Some(newer) = contents.find_deadline_record(record, location)?
     {
-        return Ok(Disposition::KeepUntil(newer));
+        return Ok(RecordDisposition::KeepUntil(newer));
     }
     if keyspace.is_removed(record.key, record.sequence) {
-        return Ok(Disposition::Drop);
+        return Ok(RecordDisposition::Drop);
     }
     // An entry that was truncated from its replicated log must never take effect.
     if !live
         && origin == RecordOrigin::Entry
         && replicas.is_truncated(record.shard, record.sequence)
     {
-        return Ok(Disposition::Drop);
+        return Ok(RecordDisposition::Drop);
     }
     let hides_nothing = record.sequence < floor;
     if record.kind == RecordKind::Remove {
-        return Ok(if hides_nothing { Disposition::Drop } else { Disposition::Keep });
+        return Ok(if hides_nothing { RecordDisposition::Drop } else { RecordDisposition::Keep });
     }
     Ok(match (live, contents.is_expired(record.expires_at)) {
         (true, true) if hides_nothing => {
-            if MeterReporter(contents).remove_expired(
+            if MeterReporter(contents).remove_expired_key(
                 keyspace,
                 (hash, record.key),
                 location,
                 &guard,
             ) {
-                contents.count_value_stale(&guard, location);
+                contents.mark_value_stale(&guard, location);
             }
-            Disposition::Drop
+            RecordDisposition::Drop
         }
-        (true, _) => Disposition::Keep,
-        (false, true) if !hides_nothing => Disposition::KeepAsTombstone,
-        (false, _) => Disposition::Drop,
+        (true, _) => RecordDisposition::Keep,
+        (false, true) if !hides_nothing => RecordDisposition::KeepAsTombstone,
+        (false, _) => RecordDisposition::Drop,
     })
 }

@@ -28,7 +28,7 @@ use std::ops::Range;
 use super::Compactor;
 use super::choose::{OutputConstraint, SegmentSurvey, VictimSegment};
 use super::compressor::OpenOutputAction;
-use super::disposition::{OriginTracker, can_discard};
+use super::disposition::{OriginTracker, can_discard_corrupt_range};
 use super::survivors::{CompactionWriter, CopyDecision, STEP_BYTES};
 use crate::error::{Error, Result};
 use crate::ids::Sequence;
@@ -51,7 +51,7 @@ impl CompactionWriter {
     /// # Errors
     /// Returns [`Error::DiskFull`] if not even one record could be moved. Parts that were already
     /// removed stay removed.
-    pub(super) fn rewrite_in_parts(
+    pub(super) fn rewrite_incrementally(
         &mut self,
         compactor: &Compactor,
         VictimSegment { segment: victim, output }: &VictimSegment,
@@ -61,7 +61,7 @@ impl CompactionWriter {
             return Err(Error::DiskFull { path: victim.path.clone() });
         }
         let open = self.output.as_ref().map(|open| &*open.segment);
-        let open = self.compressor.prepare_without_growth(victim, open);
+        let open = self.compressor.select_dictionary_low_space(victim, open);
         if matches!(output, OutputConstraint::Younger) || open == OpenOutputAction::End {
             self.close_output(&compactor.segments)?;
         }
@@ -93,9 +93,9 @@ impl CompactionWriter {
         part: Range<u64>,
     ) -> Result<u64> {
         let floor = SegmentSurvey::of(&compactor.segments).oldest_creation_sequence();
-        let holds = victim.total_holds();
+        let holds = victim.total_value_holds();
         let is_held = || {
-            let has_new_reference = victim.total_holds() != holds || !victim.is_compactable();
+            let has_new_reference = victim.total_value_holds() != holds || !victim.is_compactable();
             has_new_reference || !compactor.segments.may_truncate(victim)
         };
         let full = || Err(Error::DiskFull { path: victim.path.clone() });
@@ -114,7 +114,7 @@ impl CompactionWriter {
             match scanner.step()? {
                 ScannerStep::Record { offset, record, .. } => {
                     let from = victim.location(offset);
-                    let origin = origins.origin_of_next(&record);
+                    let origin = origins.classify_next_record(&record);
                     if record.kind == RecordKind::Remove && offset >= copied_from {
                         continue;
                     }
@@ -158,9 +158,9 @@ impl CompactionWriter {
 fn space_for_a_part(compactor: &Compactor) -> u64 {
     // Even if the disk reserve cannot be fully restored, it absorbs the space that the previous
     // part freed.
-    let _ = compactor.segments.restore_reserve(0);
+    let _ = compactor.segments.replenish_disk_reserve(0);
     // Leave a margin for file system overhead.
-    (compactor.segments.reserve.bytes_guaranteed_for_compaction() / 4 * 3).max(MIN_PART_BYTES)
+    (compactor.segments.reserve.guaranteed_compaction_bytes() / 4 * 3).max(MIN_PART_BYTES)
 }
 
 /// Returns well-spaced offsets at which the victim can be split, in ascending order. Returns `None`
@@ -190,7 +190,12 @@ fn split_offsets(compactor: &Compactor, victim: &Segment) -> Result<Option<Vec<u
             ScannerStep::End => return Ok(Some(places)),
             ScannerStep::Bad(_) => {
                 let corruption = scanner.offset()..scanner.next_valid_offset()?;
-                if !can_discard(&compactor.contents, victim, corruption.clone(), floor) {
+                if !can_discard_corrupt_range(
+                    &compactor.contents,
+                    victim,
+                    corruption.clone(),
+                    floor,
+                ) {
                     victim.pause_compaction(None);
                     return Ok(None);
                 }
@@ -215,7 +220,7 @@ mod tests {
     #[test]
     fn a_hard_linked_segment_is_not_truncated() {
         let disk = SimDisk::new();
-        let options = Options::tiny().disk(Arc::new(disk.clone()));
+        let options = Options::tiny_for_tests().disk(Arc::new(disk.clone()));
         let store = KvStore::open_with("/store", options).unwrap();
         (0..4_u8).for_each(|number| store.set("key", [number; 3000]).unwrap());
         let segments = &store.contents().segments;

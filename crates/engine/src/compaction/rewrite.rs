@@ -4,11 +4,11 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::backpressure::credit_rate;
+use super::backpressure::write_credit_rate;
 use super::choose::{OutputConstraint, SegmentSurvey, VictimSegment};
 use super::compressor::OpenOutputAction;
 use super::deferred::DeferredRecords;
-use super::disposition::{Disposition, OriginTracker, can_discard};
+use super::disposition::{OriginTracker, RecordDisposition, can_discard_corrupt_range};
 use super::survivors::{CompactionWriter, CopyDecision, STEP_BYTES};
 use super::{Compacted, CompactionGoal, Compactor};
 use crate::error::{Error, Result};
@@ -33,8 +33,8 @@ impl CompactionWriter {
         effort: CompactionGoal,
         done: &mut Compacted,
     ) -> Result<()> {
-        let length = victim.segment.records_length();
-        let holds = victim.segment.total_holds();
+        let length = victim.segment.total_record_bytes();
+        let holds = victim.segment.total_value_holds();
         self.missed = false;
         if !victim.segment.is_compactable() {
             // Skip the segment, because a concurrent write has pinned one of its values since it
@@ -52,9 +52,9 @@ impl CompactionWriter {
         };
         let mut rewritten = self.rewrite(compactor, victim, &rewriting, effort);
         if let Err(Error::DiskFull { .. }) = rewritten {
-            self.discard();
+            self.discard_buffer();
             let reached = rewriting.advance_to(victim.segment.end());
-            rewritten = reached.and_then(|()| self.rewrite_in_parts(compactor, victim));
+            rewritten = reached.and_then(|()| self.rewrite_incrementally(compactor, victim));
         }
         if let Err(error) = &rewritten
             && (error.is_unreadable() || error.is_corruption())
@@ -68,19 +68,21 @@ impl CompactionWriter {
         }
         // Discard unwritten copies, because they are only valid at their intended offset in the
         // current output segment.
-        self.discard();
+        self.discard_buffer();
         if matches!(rewritten, Err(Error::DiskFull { .. })) && self.is_output_unused() {
             self.close_output(&compactor.segments)?;
         }
         if let Some(copied) = rewritten? {
-            if victim.segment.total_holds() != holds || self.missed {
+            if victim.segment.total_value_holds() != holds || self.missed {
                 // Keep the segment, because a new reference to one of its values may have been
                 // missed. The next rewrite will have little to copy.
                 return self.make_durable(compactor);
             }
             // Nothing in the segment is needed any more, even if its removal fails.
             let stale = victim.segment.usage().stale;
-            victim.segment.add_stale(victim.segment.records_length().saturating_sub(stale));
+            victim
+                .segment
+                .add_stale_bytes(victim.segment.total_record_bytes().saturating_sub(stale));
             self.finish(compactor, &victim.segment)?;
             compactor.update_pressure();
             done.segments += 1;
@@ -101,8 +103,9 @@ impl CompactionWriter {
     ) -> Result<Option<u64>> {
         assert!(victim.is_sealed(), "only sealed segments are rewritten");
         let survey = SegmentSurvey::of(&compactor.segments);
-        let floor = survey.tombstone_floor(victim);
-        let throttle = compactor.throttle(effort).with_credit_rate(credit_rate(&survey, victim));
+        let floor = survey.tombstone_gc_threshold(victim);
+        let throttle =
+            compactor.throttle(effort).with_credit_rate(write_credit_rate(&survey, victim));
         drop(survey);
         let suited = match output {
             OutputConstraint::Compressed(dictionary) => Some(Arc::clone(dictionary)),
@@ -165,10 +168,10 @@ impl Rewrite<'_> {
             match scanner.step()? {
                 ScannerStep::Record { offset, length, record } => {
                     let from = victim.location(offset);
-                    let origin = origins.origin_of_next(&record);
+                    let origin = origins.classify_next_record(&record);
                     let decision =
                         CopyDecision::for_record(compactor, &record, origin, from, floor)?;
-                    let is_deferred = decision.fate == Disposition::Keep
+                    let is_deferred = decision.fate == RecordDisposition::Keep
                         && deferred.add(&compactor.contents, &record, offset, origin);
                     if !is_deferred {
                         self.copy(&record, decision)?;
@@ -179,7 +182,8 @@ impl Rewrite<'_> {
                 ScannerStep::Bad(_) => {
                     let part = scanner.offset()..scanner.next_valid_offset()?;
                     rewriting.advance_to(part.end)?;
-                    if !can_discard(&compactor.contents, victim, part.clone(), floor) {
+                    if !can_discard_corrupt_range(&compactor.contents, victim, part.clone(), floor)
+                    {
                         victim.pause_compaction(None);
                         return Ok(None);
                     }

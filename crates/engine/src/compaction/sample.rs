@@ -115,18 +115,18 @@ impl CompressionSample {
     }
 
     /// Returns the fraction of the live bytes that consists of compressible values, from 0 to 1.
-    pub fn compressible_share(&self) -> f64 {
+    pub fn compressible_fraction(&self) -> f64 {
         self.values.iter().map(Vec::len).sum::<usize>() as f64 / self.live.max(1) as f64
     }
 
     /// Estimates the uncompressed size in bytes of the segment's live records.
     pub fn live_bytes(&self, segment: &Segment) -> f64 {
-        segment.records_length() as f64 * self.live as f64 / self.read.max(1) as f64
+        segment.total_record_bytes() as f64 * self.live as f64 / self.read.max(1) as f64
     }
 
     /// Trains a dictionary on every second sampled value. The dictionary only contains text that
     /// several values share.
-    pub fn train(&self, segment_size: u64) -> Option<Dictionary> {
+    pub fn train_dictionary(&self, segment_size: u64) -> Option<Dictionary> {
         let values: Vec<_> = self.values.iter().step_by(2).map(Vec::as_slice).collect();
         let text = secrets::scramble_rare_sequences(&values);
         let pieces = || {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use super::choose::{OutputConstraint, VictimSegment, may_rewrite};
-use super::compressor::DecisionScope;
+use super::compressor::SkipCompressionScope;
 use super::{Compacted, CompactionGoal, CompactionWriter, Compactor, Progress};
 use crate::compression::IS_AVAILABLE;
 use crate::error::{Error, Result};
@@ -18,7 +18,7 @@ use crate::options::Compression;
 impl Compactor {
     /// Returns whether compaction writes all values uncompressed, including those that are
     /// currently compressed.
-    pub(super) fn never_compresses(&self) -> bool {
+    pub(super) fn is_compression_disabled(&self) -> bool {
         self.options.compression == Compression::Never
     }
 
@@ -62,14 +62,14 @@ impl Compactor {
             let Some(segment) = self.segments.by_id(id).filter(|it| self.may_shrink(it)) else {
                 continue;
             };
-            state.total = state.done + segment.records_length();
+            state.total = state.done + segment.total_record_bytes();
             progress(state);
             match self.shrink(&mut survivors, segment, CompactionGoal::Full, &mut done) {
                 Err(Error::DiskFull { .. }) => break,
                 shrunk => shrunk?,
             }
             state.done = state.total;
-            self.free_removed_files();
+            self.reclaim_deleted_files();
         }
         Ok(done)
     }
@@ -81,7 +81,7 @@ impl Compactor {
             && !segment.is_incompressible.load(Ordering::Relaxed)
             && may_rewrite(self, segment, CompactionGoal::Idle, self.options.disk.monotonic())
             && !self.signals.is_stopping()
-            && !self.segments.snapshots.any_active()
+            && !self.segments.snapshots.has_active_snapshots()
     }
 
     fn shrink(
@@ -95,9 +95,11 @@ impl Compactor {
             return Ok(());
         }
         // Treat an unreadable segment as incompressible, so that it does not block the others.
-        let Ok(Some(dictionary)) =
-            survivors.compressor.suitable_dictionary(self, &segment, DecisionScope::Final)
-        else {
+        let Ok(Some(dictionary)) = survivors.compressor.find_suitable_dictionary(
+            self,
+            &segment,
+            SkipCompressionScope::Final,
+        ) else {
             segment.is_incompressible.store(true, Ordering::Relaxed);
             return Ok(());
         };

@@ -10,7 +10,7 @@ use crate::keyspaces::blind;
 use crate::log::Segment;
 use crate::log::reserve::{DiskFullness, REQUEST_TIMEOUT, SpaceClaim};
 use crate::reclaim;
-use crate::replicated::LockedLogs;
+use crate::replicated::ReplicatedLogsGuard;
 
 /// When disk space is low, an open segment is sealed once more than `1 / STALE_PART` of it is
 /// garbage.
@@ -66,7 +66,7 @@ impl Compactor {
         let mut attempts = 1;
         loop {
             let pass =
-                self.make_space(CompactionGoal::ForWrites, || !self.is_low_on_disk_space())?;
+                self.reclaim_space(CompactionGoal::ForWrites, || !self.is_low_on_disk_space())?;
             match write() {
                 Err(Error::DiskFull { .. })
                     if pass != ReclaimOutcome::Blocked && attempts < ATTEMPTS => {}
@@ -80,18 +80,18 @@ impl Compactor {
     /// next checkpoint, because startup without one needs memory for every tombstone in the log.
     pub fn maintain_free_space(&self) {
         // Applying a replicated entry creates garbage without extending a segment.
-        self.segments.reserve.set_shares(self.segments.shares(0));
+        self.segments.reserve.set_quotas(self.segments.shares(0));
         let is_backlogged = || self.segments.reserve.fullness() == DiskFullness::Backlogged;
         if is_backlogged() {
             // Writers are waiting for space. If this fails, the next maintenance round retries.
-            let _ = self.make_space(CompactionGoal::ForRemoves, || !is_backlogged());
+            let _ = self.reclaim_space(CompactionGoal::ForRemoves, || !is_backlogged());
         }
         let mut wanted = 0;
         if self.saves_space() {
-            self.segments.limit_size_for_volume();
-            wanted = self.checkpointer.expected_length();
+            self.segments.cap_segment_size_for_volume();
+            wanted = self.checkpointer.estimated_size();
         } else {
-            self.segments.lift_size_limit();
+            self.segments.remove_size_limit();
         }
         let free = || self.segments.disk.free_space(self.segments.names.folder());
         let is_enough = || {
@@ -99,7 +99,7 @@ impl Compactor {
         };
         if !is_enough() {
             // If this fails, the next maintenance round retries.
-            let _ = self.make_space(CompactionGoal::ForWrites, is_enough);
+            let _ = self.reclaim_space(CompactionGoal::ForWrites, is_enough);
         }
     }
 
@@ -111,22 +111,22 @@ impl Compactor {
 
     /// Blocks until the maintenance thread has freed enough disk space for a write of `bytes`.
     /// Gives up if there is nothing left to reclaim or the wait times out.
-    pub fn await_room(&self, claim: SpaceClaim, bytes: u64) {
+    pub fn wait_for_disk_space(&self, claim: SpaceClaim, bytes: u64) {
         let reserve = &self.segments.reserve;
         let deadline = self.segments.disk.monotonic() + REQUEST_TIMEOUT;
         // The number of polls is limited as well, because the clock of a simulated disk may stand
         // still.
         for _ in 0..REQUEST_TIMEOUT.as_millis() / ROOM_POLL_INTERVAL.as_millis() {
-            reserve.set_shares(self.segments.shares(0));
+            reserve.set_quotas(self.segments.shares(0));
             // A running compaction holds space for its copies even if there is little garbage.
             let may_free = reserve.is_worth_compacting() || self.is_running();
-            let is_needed = reserve.current_room().needs_compaction(claim, bytes);
+            let is_needed = reserve.measure_available_space().needs_compaction(claim, bytes);
             let has_expired = self.segments.disk.monotonic() >= deadline;
             if !may_free || !is_needed || has_expired || self.signals.is_stopping() {
                 return;
             }
             if reserve.fullness() != DiskFullness::Backlogged {
-                reserve.request(claim, bytes);
+                reserve.request_space(claim, bytes);
                 self.signals.wake_maintenance();
             }
             std::thread::sleep(ROOM_POLL_INTERVAL);
@@ -140,7 +140,7 @@ impl Compactor {
         let mut attempts = 1;
         loop {
             let mut outcome = None;
-            let pass = self.make_space(CompactionGoal::ForRemoves, || {
+            let pass = self.reclaim_space(CompactionGoal::ForRemoves, || {
                 outcome = Some(write()).filter(|it| !matches!(it, Err(Error::DiskFull { .. })));
                 outcome.is_some()
             })?;
@@ -151,7 +151,7 @@ impl Compactor {
             if pass != ReclaimOutcome::Blocked {
                 // Another thread may have just rewritten the last stale segment, so wait for its
                 // space to be released.
-                self.await_removed_files();
+                self.wait_for_file_reclamation();
             }
             let written = write();
             let has_lost_space = matches!(written, Err(Error::DiskFull { .. }))
@@ -169,25 +169,25 @@ impl Compactor {
     /// # Errors
     /// Fails like [`run_background`](Compactor::run_background), except that a full disk is not an
     /// error.
-    pub fn make_space(
+    pub fn reclaim_space(
         &self,
         effort: CompactionGoal,
         mut is_enough: impl FnMut() -> bool,
     ) -> Result<ReclaimOutcome> {
         let mut is_done = || {
             // If the reserve cannot be restored for lack of space, a later call retries.
-            let _ = self.segments.restore_reserve(0);
+            let _ = self.segments.replenish_disk_reserve(0);
             is_enough()
         };
         if is_done() {
             return Ok(ReclaimOutcome::Enough);
         }
-        if self.segments.snapshots.any_active() {
+        if self.segments.snapshots.has_active_snapshots() {
             // Writes take priority over snapshots, so end all snapshots to release the files that
             // they retain.
             self.segments.snapshots.invalidate_all();
-            self.segments.delete_unneeded();
-            let is_freed = self.await_removed_files();
+            self.segments.delete_retired_segment_files();
+            let is_freed = self.wait_for_file_reclamation();
             if is_done() {
                 return Ok(ReclaimOutcome::Enough);
             }
@@ -197,7 +197,7 @@ impl Compactor {
         }
         // First check the records whose index entries were replaced without being read, because
         // most of them turn out to be stale.
-        let _ = blind::verify_all(&self.segments, &self.contents.keyspaces);
+        let _ = blind::verify_all_blind_writes(&self.segments, &self.contents.keyspaces);
         let Some(mut survivors) = self.maintenance.lock_with_timeout() else {
             return Ok(ReclaimOutcome::Blocked);
         };
@@ -209,15 +209,15 @@ impl Compactor {
             let usage = segment.usage();
             let garbage = usage.stale + usage.tombstones;
             match effort {
-                _ if self.replicas.in_use() && garbage < MIN_GARBAGE_WITH_ENTRIES => false,
+                _ if self.replicas.is_in_use() && garbage < MIN_GARBAGE_WITH_ENTRIES => false,
                 CompactionGoal::ForRemoves => garbage > 0,
-                _ => garbage * STALE_PART > segment.records_length(),
+                _ => garbage * STALE_PART > segment.total_record_bytes(),
             }
         })?;
         drop(survivors);
-        if self.replicas.in_use() {
-            LockedLogs::new(&self.contents, self.log_end.lock(), &self.replicas)
-                .ensure_states_in_active_segment();
+        if self.replicas.is_in_use() {
+            ReplicatedLogsGuard::new(&self.contents, self.log_end.lock(), &self.replicas)
+                .ensure_shard_states_written();
             // No log segment may be rewritten until the newest replication states are durable, and
             // nothing else syncs them while writes are being rejected or delayed.
             self.syncer.sync()?;
@@ -239,19 +239,19 @@ impl Compactor {
     /// Returns whether so little garbage remains that compaction cannot make room for a rejected
     /// write. Without this check, every such write would rewrite much of the log.
     fn is_futile(&self, effort: CompactionGoal) -> bool {
-        self.segments.reserve.set_shares(self.segments.shares(0));
+        self.segments.reserve.set_quotas(self.segments.shares(0));
         effort == CompactionGoal::ForRemoves && !self.segments.reserve.is_worth_compacting()
     }
 
     /// Releases the disk space of deleted segments, which requires waiting first for readers of the
     /// segment and then for readers of its file.
-    pub(super) fn free_removed_files(&self) {
+    pub(super) fn reclaim_deleted_files(&self) {
         self.free_after(reclaim::wait_for_readers);
     }
 
-    /// Releases disk space like `free_removed_files`, but also waits for slow readers. Returns
+    /// Releases disk space like `reclaim_deleted_files`, but also waits for slow readers. Returns
     /// whether all readers have finished.
-    pub(super) fn await_removed_files(&self) -> bool {
+    pub(super) fn wait_for_file_reclamation(&self) -> bool {
         !self.signals.is_stopping() && self.free_after(reclaim::wait_for_slow_readers)
     }
 
@@ -259,7 +259,7 @@ impl Compactor {
         if !wait_for_readers() {
             return false;
         }
-        self.segments.release_retired();
+        self.segments.release_retired_segments();
         wait_for_readers()
     }
 
@@ -294,7 +294,7 @@ impl Compactor {
                 compacted => compacted?,
             }
             drop((survey, victim, survivors));
-            let is_freed = self.await_removed_files();
+            let is_freed = self.wait_for_file_reclamation();
             if is_done() {
                 return Ok(ReclaimOutcome::Enough);
             }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::Compactor;
 use super::compressor::Compressor;
-use super::disposition::{Disposition, RecordOrigin, decide_disposition};
+use super::disposition::{RecordDisposition, RecordOrigin, decide_disposition};
 use crate::error::{Error, Result, ignore_disk_full};
 use crate::ids::{KeyspaceNumber, Location, SegmentId, Sequence, ValueTag};
 use crate::index::KeyHash;
@@ -19,10 +19,10 @@ use crate::reclaim::pin;
 use crate::record::{
     BatchPosition, Header, Record, RecordKind, encode_with_compression, encoded_length,
 };
-use crate::replicated::LockedLogs;
+use crate::replicated::ReplicatedLogsGuard;
+use crate::store::changes::meter::MeterReporter;
 use crate::store::contents::StoreContents;
-use crate::store::deadline::DeadlineRecordInfo;
-use crate::store::meter::MeterReporter;
+use crate::store::write::deadline::DeadlineRecordInfo;
 
 /// Number of bytes of copied records to buffer before flushing them.
 pub(super) const STEP_BYTES: usize = 256 << 10;
@@ -68,7 +68,7 @@ impl Default for CompactionWriter {
 /// A freshly made decision on whether and how to copy a record.
 #[derive(Clone, Copy)]
 pub(super) struct CopyDecision {
-    pub(super) fate: Disposition,
+    pub(super) fate: RecordDisposition,
     from: Location,
     /// A lower bound on the sequence number of any future write that supersedes this record.
     born: Sequence,
@@ -131,20 +131,24 @@ impl CompactionWriter {
         CopyDecision { fate, from, born }: CopyDecision,
     ) -> Result<u64> {
         let newer = match fate {
-            Disposition::Drop => return Ok(0),
-            Disposition::KeepUntil(newer) => {
+            RecordDisposition::Drop => return Ok(0),
+            RecordDisposition::KeepUntil(newer) => {
                 newer.sync(&compactor.contents, &compactor.syncer)?;
                 Some(newer)
             }
-            Disposition::Keep | Disposition::KeepAsTombstone => None,
+            RecordDisposition::Keep | RecordDisposition::KeepAsTombstone => None,
         };
         let record = match fate {
-            Disposition::KeepUntil(DeadlineRecordInfo {
-                shard, sequence, expires_at, tag, ..
+            RecordDisposition::KeepUntil(DeadlineRecordInfo {
+                shard,
+                sequence,
+                expires_at,
+                tag,
+                ..
             }) => {
                 Record { batch: BatchPosition::Ends, shard, sequence, expires_at, tag, ..*record }
             }
-            Disposition::KeepAsTombstone => Record {
+            RecordDisposition::KeepAsTombstone => Record {
                 kind: RecordKind::Remove,
                 batch: BatchPosition::Ends,
                 expires_at: None,
@@ -166,7 +170,7 @@ impl CompactionWriter {
         let kind = record.kind;
         let expires = record.expires_at.is_some();
         if kind == RecordKind::Deadline {
-            output.segment.mark_has_deadlines();
+            output.segment.set_has_deadline_records();
         }
         self.moves.push(PendingRelocation {
             keyspace: record.keyspace,
@@ -260,7 +264,7 @@ impl CompactionWriter {
     }
 
     /// Discards the buffered records, and shrinks the buffer if it has grown large.
-    pub fn discard(&mut self) {
+    pub fn discard_buffer(&mut self) {
         self.scratch.clear();
         self.scratch.shrink_to(2 * STEP_BYTES);
         self.moves.clear();
@@ -273,7 +277,7 @@ impl CompactionWriter {
         }
         let written = self.write(compactor);
         if written.is_err() {
-            self.discard();
+            self.discard_buffer();
             return written;
         }
         compactor.log_end.add_compacted_bytes(self.scratch.len() as u64);
@@ -284,7 +288,7 @@ impl CompactionWriter {
             }
         }
         output.segment.set_applied_offset(output.offset);
-        self.discard();
+        self.discard_buffer();
         Ok(())
     }
 
@@ -346,10 +350,10 @@ impl CompactionWriter {
 fn store_commits(
     Compactor { contents, segments, log_end, replicas, .. }: &Compactor,
 ) -> Result<()> {
-    let has_deadlines = || segments.all().iter().any(|segment| segment.has_deadlines());
+    let has_deadlines = || segments.all().iter().any(|segment| segment.has_deadline_records());
     let has_unstored_commits = replicas.lock().has_unstored_commits;
     if has_unstored_commits && has_deadlines() {
-        LockedLogs::new(contents, log_end.lock(), replicas).write_states()?;
+        ReplicatedLogsGuard::new(contents, log_end.lock(), replicas).write_all_shard_states()?;
     }
     Ok(())
 }
@@ -368,7 +372,7 @@ fn swap(
     let guard = pin();
     let Some(keyspace) = contents.keyspaces.get(moves[0].keyspace, &guard) else {
         // The keyspace was dropped since the records were copied.
-        moves.iter().for_each(|entry| output.segment.add_stale(entry.length));
+        moves.iter().for_each(|entry| output.segment.add_stale_bytes(entry.length));
         return true;
     };
     let start = output.offset - written.len() as u64;
@@ -389,21 +393,21 @@ fn swap(
             {
                 if is_counting {
                     let moved = (&**keyspace, (Some(entry.old), Some(new)));
-                    MeterReporter(contents).report([moved].into_iter(), &guard);
+                    MeterReporter(contents).report_changes([moved].into_iter(), &guard);
                 }
-                output.segment.add_expiring(u64::from(entry.expires));
+                output.segment.add_expiring_records(u64::from(entry.expires));
                 let original = contents.segment(entry.original, &guard);
                 let offsets = (entry.original.offset(), entry.offset);
                 output.segment.inherit_cache_entry(original, offsets, copy(entry));
-                original.add_copied(entry.length);
+                original.add_copied_bytes(entry.length);
                 if let Some(length) = entry.newer {
-                    contents.segment(entry.old, &guard).add_stale(length);
+                    contents.segment(entry.old, &guard).add_stale_bytes(length);
                 }
             }
             // The key has been overwritten or removed since the decision, so the copy is already
             // stale.
             RecordKind::Set | RecordKind::Deadline => {
-                output.segment.add_stale(entry.length);
+                output.segment.add_stale_bytes(entry.length);
                 all_merged &= entry.newer.is_none();
             }
             RecordKind::Remove => output.segment.add_tombstone(entry.length, entry.sequence),

@@ -13,8 +13,8 @@ use crate::disk::sim::{CrashPlan, SimDisk};
 use crate::ids::UnixMillis;
 use crate::options::Options;
 use crate::store::KvStore;
-use crate::store::batch::WriteBatch;
 use crate::store::core::StoreCore;
+use crate::store::write::batch::WriteBatch;
 
 /// Copies the live records of one segment without removing it, as if the process were killed at
 /// that point.
@@ -84,7 +84,7 @@ fn urgency_rises_from_the_trigger_until_half_the_log_is_stale() {
 }
 
 fn open(disk: &SimDisk) -> Result<KvStore> {
-    KvStore::open_with("/store", Options::tiny().disk(Arc::new(disk.clone())))
+    KvStore::open_with("/store", Options::tiny_for_tests().disk(Arc::new(disk.clone())))
 }
 
 /// Opens a crash image of the store without its checkpoint, which forces a replay of the whole log.
@@ -209,7 +209,7 @@ fn a_corrupt_record_that_may_have_expired_stays() {
     let expire = |disk: &SimDisk, store: &KvStore| {
         let soon = UnixMillis(store.now().0 + 1000);
         store.write(WriteBatch::new().set_expiring(key(7), "short-lived", soon)).unwrap();
-        disk.advance(Duration::from_secs(2));
+        disk.advance_clocks(Duration::from_secs(2));
         assert_eq!(store.sweep_expired().unwrap(), 1);
     };
     assert_eq!(corrupt_shadowing_record(expire, b"short-lived"), 1);

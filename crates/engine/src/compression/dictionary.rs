@@ -65,7 +65,7 @@ impl Dictionary {
     pub fn load(segment: &Segment, known: &mut HashMap<u64, Arc<Dictionary>>) -> Result<()> {
         let file = segment.file();
         let mut scanner = Scanner::new(segment, &*file, HEADER_LENGTH, file.length().min(END));
-        scanner.skip_unreadable();
+        scanner.skip_unreadable_pages();
         scanner.skip_decompression();
         let mut is_first_too_long = false;
         loop {
@@ -88,7 +88,7 @@ impl Dictionary {
                 }
                 ScannerStep::Record { offset: HEADER_LENGTH, .. } => return Ok(()),
                 ScannerStep::Record { .. } | ScannerStep::End => {
-                    let error = scanner.take_unreadable().filter(|_| !is_first_too_long);
+                    let error = scanner.take_read_error().filter(|_| !is_first_too_long);
                     return error.map_or(Ok(()), Err);
                 }
                 ScannerStep::Bad(why) => {

@@ -34,7 +34,7 @@ pub(crate) enum UpdateFailure {
 impl UpdateFailure {
     /// Classifies the failure of a step that has no partial effects. A full disk leaves the state
     /// unchanged, whereas any other error may mean that the whole device is failing.
-    pub fn in_doubt_unless_full(error: Error) -> UpdateFailure {
+    pub fn from_atomic_step_error(error: Error) -> UpdateFailure {
         match error {
             Error::DiskFull { .. } => UpdateFailure::Unchanged(error),
             error => UpdateFailure::InDoubt(error),
@@ -68,7 +68,7 @@ pub(crate) fn try_replace_file(
     write_new(disk, &temporary, bytes)?;
     let renamed = disk.rename(&temporary, path);
     renamed.map_err(|error| {
-        UpdateFailure::in_doubt_unless_full(Error::io("rename", &temporary, error))
+        UpdateFailure::from_atomic_step_error(Error::io("rename", &temporary, error))
     })?;
     let directory = path.parent().unwrap_or(Path::new(""));
     // The rename may have reached the disk even if this sync fails.
@@ -92,5 +92,6 @@ fn write_new(disk: &dyn Disk, path: &Path, bytes: &[u8]) -> std::result::Result<
     file.allocate(length).map_err(|error| unchanged("extend", error))?;
     file.write_at(0, bytes).map_err(|error| unchanged("write", error))?;
     // A device that cannot sync this file may lose other data too.
-    file.sync().map_err(|error| UpdateFailure::in_doubt_unless_full(Error::io("sync", path, error)))
+    file.sync()
+        .map_err(|error| UpdateFailure::from_atomic_step_error(Error::io("sync", path, error)))
 }

@@ -127,7 +127,7 @@ impl Mapping {
     ///
     /// # Panics
     /// If the range is not inside the mapping.
-    pub(super) fn will_need(&self, offset: usize, length: usize) {
+    pub(super) fn advise_will_need(&self, offset: usize, length: usize) {
         self.at(offset, length);
         let end = offset + length;
         for start in (offset..end).step_by(READ_AHEAD) {

@@ -301,11 +301,11 @@ mod tests {
     use crate::error::Error;
     use crate::options::{Options, StoreAccess};
     use crate::store::KvStore;
-    use crate::store::backup::restore;
+    use crate::store::maintenance::backup::restore;
 
     #[test]
     fn a_store_is_compacted_copied_and_reopened() {
-        let options = Options::tiny().disk(Arc::new(MemoryDisk::new()));
+        let options = Options::tiny_for_tests().disk(Arc::new(MemoryDisk::new()));
         let store = KvStore::open_with("/store", options.clone()).unwrap();
         for number in 0..300 {
             store.set(format!("key {}", number % 50), number.to_string()).unwrap();

@@ -189,7 +189,9 @@ impl Disk for OsDisk {
         // The process ID is only used in error messages, so ignore a failure to write it, for
         // example on a full disk.
         let _ = write_pid(&mut file);
-        path.parent().into_iter().for_each(|store| self.directories.add_store(store));
+        path.parent()
+            .into_iter()
+            .for_each(|store| self.directories.register_store_directory(store));
         Ok(Box::new(OsLock { file }))
     }
 

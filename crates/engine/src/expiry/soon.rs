@@ -38,7 +38,7 @@ pub enum ExpiringKey {
 /// Whether expired keys are removed in the background.
 #[cfg(feature = "server")]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ExpiryRemoval {
+pub enum ExpiredKeyRemovalMode {
     /// Expired keys are removed within about 100 ms.
     Running,
     /// Expired keys stay in the index, and are still counted, until removal is resumed.
@@ -69,8 +69,8 @@ impl ExpirySchedule {
     }
 
     #[cfg(feature = "server")]
-    pub fn set_removal(&self, removal: ExpiryRemoval) {
-        self.is_paused.store(removal == ExpiryRemoval::Paused, Ordering::Relaxed);
+    pub fn set_removal_mode(&self, removal: ExpiredKeyRemovalMode) {
+        self.is_paused.store(removal == ExpiredKeyRemovalMode::Paused, Ordering::Relaxed);
     }
 
     pub fn is_paused(&self) -> bool {
@@ -96,7 +96,7 @@ impl ExpirySchedule {
     }
 
     /// Removes and returns up to `most` keys whose deadlines have passed.
-    pub fn take_due(&self, now: UnixMillis, most: usize) -> Vec<ExpiringKey> {
+    pub fn take_due_keys(&self, now: UnixMillis, most: usize) -> Vec<ExpiringKey> {
         self.noted_until.store(now.0 + HORIZON, Ordering::Relaxed);
         // Wait one extra tick, because a key is queued before its write is applied to the index.
         let first_later = (now.0 / TICK).saturating_sub(1);
@@ -144,31 +144,31 @@ mod tests {
     fn keys_are_due_shortly_after_their_deadlines() {
         let soon = ExpirySchedule::within(u64::MAX);
         soon.note(at(1), key(0));
-        assert_eq!(soon.take_due(at(10_000), 9), [], "nothing was taken before");
+        assert_eq!(soon.take_due_keys(at(10_000), 9), [], "nothing was taken before");
         soon.note(at(11_000), key(1));
         soon.note(at(12_000), key(2));
         soon.note(at(10_000 + HORIZON + 1), key(3));
-        assert_eq!(soon.take_due(at(11_000), 9), []);
-        assert_eq!(soon.take_due(at(11_000 + 3 * TICK), 9), [key(1)]);
-        assert_eq!(soon.take_due(at(1_000_000), 9), [key(2)]);
+        assert_eq!(soon.take_due_keys(at(11_000), 9), []);
+        assert_eq!(soon.take_due_keys(at(11_000 + 3 * TICK), 9), [key(1)]);
+        assert_eq!(soon.take_due_keys(at(1_000_000), 9), [key(2)]);
         assert_eq!(soon.keys().count, 0);
     }
 
     #[test]
     fn the_table_stays_within_its_memory() {
         let soon = ExpirySchedule::within(3 * size_of::<ExpiringKey>() as u64);
-        soon.take_due(NOW, 0);
+        soon.take_due_keys(NOW, 0);
         (0..5).for_each(|tag| soon.note(at(1), key(tag)));
-        assert_eq!(soon.take_due(at(5000), 9).len(), 3);
+        assert_eq!(soon.take_due_keys(at(5000), 9).len(), 3);
     }
 
     #[test]
     fn many_keys_are_taken_in_parts() {
         let soon = ExpirySchedule::within(u64::MAX);
-        soon.take_due(NOW, 0);
+        soon.take_due_keys(NOW, 0);
         (0..5).for_each(|tag| soon.note(at(1), key(tag)));
         soon.note(at(1000), key(5));
-        let taken: Vec<usize> = (0..4).map(|_| soon.take_due(at(5000), 2).len()).collect();
+        let taken: Vec<usize> = (0..4).map(|_| soon.take_due_keys(at(5000), 2).len()).collect();
         assert_eq!(taken, [2, 2, 2, 0]);
     }
 }

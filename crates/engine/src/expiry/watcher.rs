@@ -58,7 +58,7 @@ impl DeadlineNotifier {
 
     /// Notifies the watcher that the expiry sweep has finished a full pass. Does nothing if the
     /// pass began before the previous notification, or before the watcher was installed.
-    pub fn end_pass(&self, began_in: SweepPeriod) {
+    pub fn notify_sweep_finished(&self, began_in: SweepPeriod) {
         let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
         if state.period == began_in {
             state.period.0 += 1;

@@ -19,20 +19,20 @@
 //!   every entry that exists for the duration of its search.
 //! - An array is never modified after it has been replaced.
 
-use super::bucket::{Bucket, SLOTS, Vacancy};
+use super::bucket::{Bucket, SLOTS, VacantSlotState};
 use super::entry::Entry;
 use super::hash::Tag;
 use super::lines::AlignedBuckets;
 use super::marks::SlotMarks;
 use crate::ids::Location;
-use crate::reclaim::{Guard, Published};
+use crate::reclaim::{Guard, RcuCell};
 
 /// A non-empty, fixed-size array of hash buckets. Only the writer may call methods that modify it.
 pub struct BucketArray {
     pub(super) lines: AlignedBuckets,
     /// The application-defined 5-bit value (mark) of each entry. The storage is allocated when the
     /// first mark is set.
-    pub(super) marks: Published<SlotMarks>,
+    pub(super) marks: RcuCell<SlotMarks>,
 }
 
 /// A slot that contains an entry.
@@ -45,7 +45,7 @@ impl BucketArray {
     /// Creates an empty array with the given number of buckets.
     pub fn new(buckets: usize) -> BucketArray {
         assert!(buckets > 0, "a search needs a bucket to start at");
-        BucketArray { lines: AlignedBuckets::new(buckets), marks: Published::empty() }
+        BucketArray { lines: AlignedBuckets::new(buckets), marks: RcuCell::empty() }
     }
 
     #[inline]
@@ -111,7 +111,7 @@ impl BucketArray {
     /// Inserts an entry into the first vacant slot of its probe sequence. Returns the previous
     /// state of that slot.
     #[inline]
-    pub fn insert(&self, entry: Entry) -> Vacancy {
+    pub fn insert(&self, entry: Entry) -> VacantSlotState {
         for bucket in self.probe_sequence(entry.tag()) {
             if let Some((slot, vacancy)) = bucket.load_slots().first_vacant_slot() {
                 bucket.put(slot, entry);
@@ -176,7 +176,7 @@ impl BucketArray {
         for entry in self.entries() {
             let place = self.locate(entry).expect("a search finds every entry");
             let mut passed =
-                self.probe_sequence(entry.tag()).take_while(|b| !b.is_same(place.bucket));
+                self.probe_sequence(entry.tag()).take_while(|b| !b.ptr_eq(place.bucket));
             assert!(passed.all(|bucket| bucket.load_slots().has_ever_been_full()));
         }
         buckets.iter().map(|bucket| bucket.check()).sum()
@@ -190,7 +190,7 @@ impl OccupiedSlot<'_> {
     }
 
     /// Removes the entry. Returns the new state of the slot.
-    pub fn clear(&self) -> Vacancy {
+    pub fn clear(&self) -> VacantSlotState {
         self.bucket.clear(self.slot)
     }
 }

@@ -31,7 +31,7 @@ const LAST: usize = SLOTS - 1;
 
 /// The state of a slot without an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Vacancy {
+pub enum VacantSlotState {
     Empty,
     Deleted,
 }
@@ -70,11 +70,14 @@ impl<'a> Bucket<'a> {
     }
 
     /// Removes the entry in slot `at`. Returns the new state of the slot.
-    pub fn clear(self, at: usize) -> Vacancy {
+    pub fn clear(self, at: usize) -> VacantSlotState {
         let found = self.0[at].load(Ordering::Relaxed);
         assert!(Entry::from_bits(found).is_some(), "a vacancy cannot be cleared");
-        let (left, bits) =
-            if self.is_empty(LAST) { (Vacancy::Empty, EMPTY) } else { (Vacancy::Deleted, DELETED) };
+        let (left, bits) = if self.is_empty(LAST) {
+            (VacantSlotState::Empty, EMPTY)
+        } else {
+            (VacantSlotState::Deleted, DELETED)
+        };
         self.0[at].store(bits, Ordering::Release);
         left
     }
@@ -98,7 +101,7 @@ impl<'a> Bucket<'a> {
 
     /// Returns whether both values refer to the same bucket in memory.
     #[cfg(test)]
-    pub fn is_same(self, other: Bucket<'_>) -> bool {
+    pub fn ptr_eq(self, other: Bucket<'_>) -> bool {
         std::ptr::eq(self.0, other.0)
     }
 }
@@ -114,7 +117,7 @@ impl BucketView {
 
     /// Iterates over the indexes of the slots whose tag is `tag`.
     #[inline]
-    pub fn slots_with(&self, tag: Tag) -> impl Iterator<Item = usize> + use<> {
+    pub fn slots_with_tag(&self, tag: Tag) -> impl Iterator<Item = usize> + use<> {
         let mask = self.mask_of(tag);
         (0..SLOTS).filter(move |slot| mask >> slot & 1 == 1)
     }
@@ -133,9 +136,10 @@ impl BucketView {
     }
 
     #[inline]
-    pub fn first_vacant_slot(&self) -> Option<(usize, Vacancy)> {
+    pub fn first_vacant_slot(&self) -> Option<(usize, VacantSlotState)> {
         let at = first(self.mask(|bits| bits <= DELETED))?;
-        let vacancy = if self.0[at] == EMPTY { Vacancy::Empty } else { Vacancy::Deleted };
+        let vacancy =
+            if self.0[at] == EMPTY { VacantSlotState::Empty } else { VacantSlotState::Deleted };
         Some((at, vacancy))
     }
 
@@ -223,14 +227,17 @@ mod tests {
         let bucket = Bucket::new(&slots);
         (0..LAST).for_each(|at| bucket.put(at, entry(1, 2 + at as u64)));
         assert!(!bucket.load_slots().has_ever_been_full());
-        assert_eq!(bucket.clear(0), Vacancy::Empty);
-        assert_eq!(bucket.load_slots().first_vacant_slot(), Some((0, Vacancy::Empty)));
+        assert_eq!(bucket.clear(0), VacantSlotState::Empty);
+        assert_eq!(bucket.load_slots().first_vacant_slot(), Some((0, VacantSlotState::Empty)));
         bucket.put(0, entry(1, 2));
         bucket.put(LAST, entry(1, 99));
         for at in (0..SLOTS).rev() {
-            assert_eq!(bucket.clear(at), Vacancy::Deleted);
+            assert_eq!(bucket.clear(at), VacantSlotState::Deleted);
             assert!(bucket.load_slots().has_ever_been_full());
-            assert_eq!(bucket.load_slots().first_vacant_slot(), Some((at, Vacancy::Deleted)));
+            assert_eq!(
+                bucket.load_slots().first_vacant_slot(),
+                Some((at, VacantSlotState::Deleted))
+            );
         }
         assert!((0..SLOTS).all(|at| bucket.load_slots().entry(at).is_none()));
         assert!(!(0..SLOTS).any(|at| bucket.is_empty(at)));

@@ -20,7 +20,7 @@
 //! - An entry that moves between a table and the displaced list is added to one before it is
 //!   removed from the other, both under the writer lock.
 //! - [`Index::len`] and [`Index::entries`] omit displaced entries.
-//! - Nothing is displaced while a snapshot or a [`DisplacementPause`] exists. Restoring an entry
+//! - Nothing is displaced while a snapshot or a [`DisplacementPauseGuard`] exists. Restoring an entry
 //!   changes no key, so it is not recorded in the snapshot history.
 
 use std::collections::BTreeMap;
@@ -108,9 +108,9 @@ fn with_tag(list: &List, tag: Tag) -> impl Iterator<Item = (Entry, &[u8])> {
 
 /// A guard that prevents writes from replacing index entries without first checking their keys.
 #[must_use]
-pub struct DisplacementPause<'a>(&'a AtomicU64);
+pub struct DisplacementPauseGuard<'a>(&'a AtomicU64);
 
-impl Drop for DisplacementPause<'_> {
+impl Drop for DisplacementPauseGuard<'_> {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::SeqCst);
     }
@@ -118,7 +118,7 @@ impl Drop for DisplacementPause<'_> {
 
 /// Reads that include displaced entries.
 impl Index {
-    /// Looks up `key` like [`find`](Index::find), but also succeeds if a write of a different key
+    /// Looks up `key` like [`find`](Index::find_document), but also succeeds if a write of a different key
     /// with the same hash has replaced (displaced) its entry.
     #[inline(always)]
     pub fn find_key<E>(
@@ -129,7 +129,7 @@ impl Index {
         mut confirm: impl FnMut(Location) -> Result<bool, E>,
     ) -> Result<Option<Location>, E> {
         loop {
-            let restored = self.restored_count();
+            let restored = self.restored_entry_count();
             let found = self.find(guard, hash, &mut confirm);
             if matches!(found, Ok(Some(_))) || self.was_complete_since(restored) {
                 return found;
@@ -140,7 +140,7 @@ impl Index {
             }
             // Retry if any entry was restored concurrently, because it may have moved to the table
             // between the two searches.
-            if self.restored_count() == restored {
+            if self.restored_entry_count() == restored {
                 return found.and(displaced);
             }
         }
@@ -155,7 +155,7 @@ impl Index {
         confirm: &mut dyn FnMut(Location) -> Result<bool, E>,
     ) -> Result<Option<Location>, E> {
         let mut found = Ok(None);
-        if self.overlay.load(guard).is_some_and(|overlay| overlay.hides_all()) {
+        if self.overlay.load(guard).is_some_and(|overlay| overlay.hides_all_entries()) {
             return found;
         }
         for location in self.displaced_by_others(hash, key) {
@@ -185,7 +185,7 @@ impl Index {
         key: &[u8],
         location: Location,
     ) -> bool {
-        let restored = self.restored_count();
+        let restored = self.restored_entry_count();
         self.contains(guard, hash, location)
             || !self.was_complete_since(restored)
                 && self.find_key(guard, hash, key, |it| Ok::<_, ()>(it == location))
@@ -194,7 +194,7 @@ impl Index {
 
     /// Returns the next table that contains regular or displaced entries. In a small store, this
     /// skips nearly all tables.
-    pub fn used_table_after(&self, table: TableNumber) -> Option<TableNumber> {
+    pub fn next_nonempty_table(&self, table: TableNumber) -> Option<TableNumber> {
         let counts = self.counts();
         let has_displaced =
             |position| self.displaced.list(position).is_some_and(|list| !list.is_empty());
@@ -206,7 +206,10 @@ impl Index {
 
     /// Atomically copies a table's [`entries`](Index::entries), followed by its displaced entries.
     /// The displaced entries are also returned separately, sorted by tag.
-    pub fn entries_with_displaced(&self, table: TableNumber) -> (Vec<Entry>, Vec<DisplacedEntry>) {
+    pub fn entries_including_displaced(
+        &self,
+        table: TableNumber,
+    ) -> (Vec<Entry>, Vec<DisplacedEntry>) {
         let counts = self.counts();
         let mut entries = self.entries_under(&counts, table);
         let list = self.displaced.list(self.position(table));
@@ -218,15 +221,15 @@ impl Index {
     }
 
     /// Returns the [`locations`](Index::locations) for a tag, including displaced ones. As in
-    /// [`entries_with_displaced`](Index::entries_with_displaced), the displaced entries are also
+    /// [`entries_including_displaced`](Index::entries_including_displaced), the displaced entries are also
     /// returned separately.
-    pub fn locations_with_displaced(
+    pub fn locations_including_displaced(
         &self,
         guard: &Guard,
         table: TableNumber,
         tag: Tag,
     ) -> (Vec<Location>, Vec<DisplacedEntry>) {
-        let restored = self.restored_count();
+        let restored = self.restored_entry_count();
         let locations = self.locations(guard, table, tag);
         if self.was_complete_since(restored) {
             return (locations, Vec::new());
@@ -244,24 +247,24 @@ impl Index {
     /// Returns the exact number of keys, or `None` while some entries that writes have replaced
     /// still need to be checked for hash collisions.
     pub fn exact_len(&self) -> Option<u64> {
-        let restored = self.restored_count();
+        let restored = self.restored_entry_count();
         let len = self.len();
         self.was_complete_since(restored).then_some(len)
     }
 
     /// Returns the total number of displaced entries that have been restored.
     #[inline]
-    pub fn restored_count(&self) -> u64 {
+    pub fn restored_entry_count(&self) -> u64 {
         self.displaced.restored.load(Ordering::SeqCst)
     }
 
     /// Returns whether no key can have been missing from the hash tables, as a displaced entry,
-    /// since [`restored_count`](Index::restored_count) returned `restored`.
+    /// since [`restored_entry_count`](Index::restored_entry_count) returned `restored`.
     #[inline]
     fn was_complete_since(&self, restored: u64) -> bool {
         // The order of these loads matters, because restoring an entry increments the restore
         // counter before it decrements `count`.
-        self.displaced.count.load(Ordering::SeqCst) == 0 && self.restored_count() == restored
+        self.displaced.count.load(Ordering::SeqCst) == 0 && self.restored_entry_count() == restored
     }
 }
 
@@ -287,13 +290,13 @@ impl Index {
 
     /// Prevents writes from replacing index entries without checking their keys, until the guard is
     /// dropped. A write that is already in progress is not affected.
-    pub fn pause_displacement(&self) -> DisplacementPause<'_> {
+    pub fn pause_displacement(&self) -> DisplacementPauseGuard<'_> {
         self.displaced.pauses.fetch_add(1, Ordering::SeqCst);
-        DisplacementPause(&self.displaced.pauses)
+        DisplacementPauseGuard(&self.displaced.pauses)
     }
 
     /// Waits for the current writer, and then calls `show` for each displaced entry.
-    pub fn for_each_displaced(&self, mut show: impl FnMut(TableNumber, Entry)) {
+    pub fn for_each_displaced_entry(&self, mut show: impl FnMut(TableNumber, Entry)) {
         drop(self.counts());
         if self.displaced.count.load(Ordering::SeqCst) == 0 {
             return;
@@ -305,14 +308,14 @@ impl Index {
     }
 
     /// Returns `entry` together with the key that displaced it, or `None` if it is not displaced.
-    pub fn displaced(&self, table: TableNumber, entry: Entry) -> Option<DisplacedEntry> {
+    pub fn find_displaced_entry(&self, table: TableNumber, entry: Entry) -> Option<DisplacedEntry> {
         let by = self.displaced.list(self.position(table))?.get(&entry.to_bits())?.clone();
         Some(DisplacedEntry { entry, by })
     }
 
     /// Discards a displaced entry whose record turned out to belong to the displacing key. Returns
     /// `false` if it was already gone.
-    pub fn forget_displaced(&self, table: TableNumber, displaced: &DisplacedEntry) -> bool {
+    pub fn discard_displaced_entry(&self, table: TableNumber, displaced: &DisplacedEntry) -> bool {
         let Some(mut list) = self.displaced.list(self.position(table)) else { return false };
         list.remove(&displaced.entry.to_bits()).inspect(|by| self.displaced.subtract(by)).is_some()
     }
@@ -323,7 +326,13 @@ impl IndexWriter<'_> {
     /// it can be restored if it belongs to another key. `location` must come from
     /// [`displaceable_location`](Index::displaceable_location). The memory used is added to
     /// `bytes`.
-    pub fn displace(&self, hash: KeyHash, key: &[u8], location: Location, bytes: &Arc<AtomicU64>) {
+    pub fn save_displaced_entry(
+        &self,
+        hash: KeyHash,
+        key: &[u8],
+        location: Location,
+        bytes: &Arc<AtomicU64>,
+    ) {
         let index = self.index;
         let displaced = &self.index.displaced;
         displaced.lists.get_or_init(|| {

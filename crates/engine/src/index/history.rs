@@ -124,7 +124,7 @@ impl IndexHistory {
         start
     }
 
-    /// Ends a snapshot, which allows [`free_unneeded`](IndexHistory::free_unneeded) to free the
+    /// Ends a snapshot, which allows [`prune_obsolete_changes`](IndexHistory::prune_obsolete_changes) to free the
     /// changes kept only for it.
     pub fn end(&self, snapshot: u64) {
         let mut state = self.state();
@@ -216,7 +216,7 @@ impl IndexHistory {
     }
 
     /// Frees up to `most` changes that no snapshot needs. Returns whether there may be more.
-    pub fn free_unneeded(&self, most: usize) -> bool {
+    pub fn prune_obsolete_changes(&self, most: usize) -> bool {
         let state = &mut *self.state();
         if state.order.is_empty() && state.cleared.is_empty() {
             return false;
@@ -285,7 +285,7 @@ mod tests {
         assert_eq!(index.lookup_at_snapshot(later, hash), HistoryLookup::Unchanged);
         index.end_snapshot(1);
         index.end_snapshot(2);
-        assert!(!index.free_history(100));
+        assert!(!index.prune_history(100));
         assert_eq!(
             index.lookup_at_snapshot(start, hash),
             HistoryLookup::Unchanged,

@@ -96,10 +96,10 @@ impl BucketArray {
     /// Applies `change` to the mark of every entry with `tag`, without reading any record. There is
     /// rarely more than one such entry.
     #[inline]
-    pub fn change_marks(&self, guard: &Guard, tag: Tag, change: impl Fn(u8) -> u8) {
+    pub fn update_marks(&self, guard: &Guard, tag: Tag, change: impl Fn(u8) -> u8) {
         for bucket in self.probe_sequence(tag) {
             let view = bucket.load_slots();
-            for slot in view.slots_with(tag) {
+            for slot in view.slots_with_tag(tag) {
                 let place = OccupiedSlot { bucket, slot };
                 let mark = self.mark(guard, &place);
                 let changed = change(mark);
@@ -144,9 +144,9 @@ impl BucketArray {
 impl Index {
     /// Replaces the mark of a key. Does nothing if the key is not in the index.
     #[inline]
-    pub fn change_mark(&self, guard: &Guard, hash: KeyHash, change: impl Fn(u8) -> u8) {
-        if let Some(array) = self.table(hash.table()).array(guard) {
-            array.change_marks(guard, hash.tag(), change);
+    pub fn update_mark(&self, guard: &Guard, hash: KeyHash, change: impl Fn(u8) -> u8) {
+        if let Some(array) = self.table(hash.table()).bucket_array(guard) {
+            array.update_marks(guard, hash.tag(), change);
         }
     }
 
@@ -154,7 +154,7 @@ impl Index {
     /// such key.
     #[inline]
     pub fn mark_at(&self, guard: &Guard, hash: KeyHash, location: Location) -> Option<u8> {
-        let array = self.table(hash.table()).array(guard)?;
+        let array = self.table(hash.table()).bucket_array(guard)?;
         let place = array.locate(Entry::new(hash.tag(), location))?;
         Some(array.mark(guard, &place))
     }
@@ -163,7 +163,7 @@ impl Index {
     pub fn remap_marks(&self, new: &[u8; MAX_MARK as usize + 1]) {
         for table in &self.tables {
             let guard = pin();
-            let array = table.array(&guard);
+            let array = table.bucket_array(&guard);
             array.and_then(|array| array.marks(&guard)).into_iter().for_each(|it| it.remap(new));
         }
     }
@@ -172,7 +172,7 @@ impl Index {
     pub fn reset_marks(&self) {
         for table in &self.tables {
             let guard = pin();
-            table.array(&guard).into_iter().for_each(|array| array.reset_marks(&guard));
+            table.bucket_array(&guard).into_iter().for_each(|array| array.reset_marks(&guard));
         }
     }
 }

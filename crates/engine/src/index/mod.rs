@@ -65,7 +65,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use self::array::BucketArray;
 use self::displaced::DisplacedEntries;
-pub use self::displaced::{DisplacedEntry, DisplacementPause};
+pub use self::displaced::{DisplacedEntry, DisplacementPauseGuard};
 pub use self::entry::Entry;
 use self::hash::SHARED_BITS;
 pub use self::hash::{HashSeed, KeyHash, TableNumber, Tag};
@@ -78,7 +78,7 @@ use self::sizing::TableSizeSeries;
 use self::sync::{AtomicU64, Ordering};
 use self::table::{Table, TableOccupancy};
 use crate::ids::Location;
-use crate::reclaim::{Guard, Published, collect, pin};
+use crate::reclaim::{Guard, RcuCell, collect, pin};
 use crate::snapshots::Limits;
 
 /// The overlay that makes a multi-key update atomic is freed eagerly if it holds at least this many
@@ -95,7 +95,7 @@ const MANY_CHANGES: usize = 64;
 pub struct Index {
     tables: Box<[Table]>,
     shared_bits: u32,
-    overlay: Published<Overlay>,
+    overlay: RcuCell<Overlay>,
     writer: Mutex<Box<[TableOccupancy]>>,
     len: AtomicU64,
     history: IndexHistory,
@@ -132,7 +132,7 @@ impl Index {
         Index {
             tables: (0..tables).map(|_| Table::new()).collect(),
             shared_bits,
-            overlay: Published::empty(),
+            overlay: RcuCell::empty(),
             writer: Mutex::new(vec![TableOccupancy::default(); tables].into()),
             len: AtomicU64::new(0),
             history: IndexHistory::default(),
@@ -180,7 +180,7 @@ impl Index {
             if !overlay.is_visible() {
                 return self.table(hash.table()).find(guard, hash.tag(), confirm);
             }
-            if overlay.hides_all() {
+            if overlay.hides_all_entries() {
                 return Ok(None);
             }
             let mut failure = None;
@@ -193,7 +193,7 @@ impl Index {
             }
             let mut has_hidden = false;
             let found = self.table(hash.table()).find(guard, hash.tag(), |location| {
-                let is_hidden = overlay.hides(hash, location);
+                let is_hidden = overlay.hides_entry(hash, location);
                 has_hidden |= is_hidden;
                 if is_hidden { Ok(false) } else { confirm(location) }
             });
@@ -333,7 +333,7 @@ impl Index {
         self.history.has_changed_since(start)
     }
 
-    /// Ends a snapshot, which allows [`free_history`](Index::free_history) to free the entries kept
+    /// Ends a snapshot, which allows [`prune_history`](Index::prune_history) to free the entries kept
     /// only for it.
     pub fn end_snapshot(&self, snapshot: u64) {
         self.history.end(snapshot);
@@ -341,8 +341,8 @@ impl Index {
 
     /// Frees up to `most` history entries that no snapshot needs. Returns whether there may be
     /// more.
-    pub fn free_history(&self, most: usize) -> bool {
-        self.history.free_unneeded(most)
+    pub fn prune_history(&self, most: usize) -> bool {
+        self.history.prune_obsolete_changes(most)
     }
 
     /// Builds a table for [`restore`](Self::restore). This is fastest if the input is in the order
@@ -351,8 +351,8 @@ impl Index {
         &self,
         table: TableNumber,
         entries: impl ExactSizeIterator<Item = Entry>,
-    ) -> BuiltTable {
-        BuiltTable {
+    ) -> PrebuiltTable {
+        PrebuiltTable {
             table,
             count: entries.len(),
             array: Table::build_array(self.sizing(table), entries),
@@ -368,7 +368,7 @@ impl Index {
     ///
     /// # Panics
     /// Panics if the table already contains entries.
-    pub fn restore(&self, BuiltTable { table, count, array }: BuiltTable) {
+    pub fn restore(&self, PrebuiltTable { table, count, array }: PrebuiltTable) {
         let Some(array) = array else { return };
         let mut counts = self.counts();
         self.table(table).restore(&mut counts[self.position(table)], &pin(), array, count);
@@ -406,7 +406,7 @@ impl Index {
 }
 
 /// A table that has been built but not yet installed in its index.
-pub struct BuiltTable {
+pub struct PrebuiltTable {
     table: TableNumber,
     count: usize,
     array: Option<BucketArray>,
@@ -428,19 +428,19 @@ impl<'g> ClearedEntries<'g> {
 ///
 /// # Panics
 /// Panics if an `old` location is not in its index.
-pub fn change_indexes_atomically(indexes: &mut [(&mut IndexWriter<'_>, Vec<EntryChange>)]) {
+pub fn update_indexes_atomically(indexes: &mut [(&mut IndexWriter<'_>, Vec<EntryChange>)]) {
     if let [(index, changes)] = indexes {
-        return index.change_atomically(std::mem::take(changes));
+        return index.apply_changes_atomically(std::mem::take(changes));
     }
-    change_with_gate(&VisibilityGate::default(), indexes);
+    apply_and_publish_changes(&VisibilityGate::default(), indexes);
 }
 
-/// Applies changes like [`change_indexes_atomically`] and opens `gate`, so that they become visible
+/// Applies changes like [`update_indexes_atomically`] and opens `gate`, so that they become visible
 /// atomically with everything else that the gate controls.
 ///
 /// # Panics
 /// Panics if an `old` location is not in its index.
-pub fn change_with_gate(
+pub fn apply_and_publish_changes(
     gate: &VisibilityGate,
     indexes: &mut [(&mut IndexWriter<'_>, Vec<EntryChange>)],
 ) {
@@ -478,12 +478,12 @@ impl<'a> IndexWriter<'a> {
             let entries = |table: &Table| table.entries(guard).collect();
             index.history.record_clear(index.tables.iter().map(entries).collect());
         }
-        index.publish(Overlay::hiding_all(), guard);
+        index.publish(Overlay::for_index_clear(), guard);
         let tables = index.tables.iter().zip(self.counts.iter_mut());
         let arrays = tables.filter_map(|(table, counts)| table.clear(counts, guard)).collect();
         let displaced = index.displaced.clear();
         index.len.store(0, Ordering::Release);
-        index.overlay.withdraw(guard);
+        index.overlay.clear(guard);
         ClearedEntries { arrays, displaced }
     }
 }
@@ -571,7 +571,7 @@ impl IndexWriter<'_> {
     ///
     /// # Panics
     /// Panics if an `old` location is not in the index.
-    pub fn change_atomically(&mut self, changes: Vec<EntryChange>) {
+    pub fn apply_changes_atomically(&mut self, changes: Vec<EntryChange>) {
         if changes.len() < 2 {
             return changes.into_iter().for_each(|change| self.change(change));
         }
@@ -596,7 +596,7 @@ impl IndexWriter<'_> {
         overlay.changes().iter().for_each(|change| self.apply_to_table(*change));
         // A reader that sees the new key count also sees either the overlay or the updated tables.
         index.len.store(overlay.len(), Ordering::Release);
-        index.overlay.withdraw(guard);
+        index.overlay.clear(guard);
     }
 
     fn apply_to_table(&mut self, change: EntryChange) {

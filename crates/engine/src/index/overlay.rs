@@ -74,7 +74,7 @@ pub struct Overlay {
 
 impl Overlay {
     /// Creates an overlay that hides every entry, for an index that is being cleared.
-    pub fn hiding_all() -> Overlay {
+    pub fn for_index_clear() -> Overlay {
         Overlay { hides_all: true, ..Overlay::new(Vec::new(), 0) }
     }
 
@@ -87,7 +87,7 @@ impl Overlay {
         self.gate.as_ref().is_none_or(VisibilityGate::is_open)
     }
 
-    pub fn hides_all(&self) -> bool {
+    pub fn hides_all_entries(&self) -> bool {
         self.hides_all
     }
 
@@ -121,7 +121,7 @@ impl Overlay {
 
     /// Returns whether one of the changes supersedes the record at `location` for a key with
     /// `hash`.
-    pub fn hides(&self, hash: KeyHash, location: Location) -> bool {
+    pub fn hides_entry(&self, hash: KeyHash, location: Location) -> bool {
         self.of(hash).any(|change| change.old == Some(location))
     }
 
@@ -129,7 +129,7 @@ impl Overlay {
     /// overlay does not affect the answer.
     pub fn contains(&self, hash: KeyHash, location: Location) -> Option<bool> {
         let is_new = self.of(hash).any(|change| change.new == Some(location));
-        (is_new || self.hides_all || self.hides(hash, location)).then_some(is_new)
+        (is_new || self.hides_all || self.hides_entry(hash, location)).then_some(is_new)
     }
 }
 

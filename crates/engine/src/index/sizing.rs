@@ -48,7 +48,7 @@ impl TableSizeSeries {
     }
 
     /// Returns the smallest bucket count in the series that can hold `entries`.
-    pub fn buckets_for(self, entries: usize) -> usize {
+    pub fn bucket_count_for(self, entries: usize) -> usize {
         // This estimate may be one too small, because `capacity` rounds down.
         let mut least = (entries * 20).div_ceil(SLOTS * 17).max(1);
         while capacity(least) < entries {
@@ -63,10 +63,10 @@ impl TableSizeSeries {
         buckets.max(least)
     }
 
-    /// Returns a bucket count like [`buckets_for`](Self::buckets_for), but with a sixteenth of
+    /// Returns a bucket count like [`bucket_count_for`](Self::bucket_count_for), but with a sixteenth of
     /// headroom so that the table is not rebuilt again soon.
-    pub fn buckets_with_headroom(self, entries: usize) -> usize {
-        self.buckets_for(entries + entries / 16 + 1)
+    pub fn bucket_count_with_headroom(self, entries: usize) -> usize {
+        self.bucket_count_for(entries + entries / 16 + 1)
     }
 }
 
@@ -89,7 +89,7 @@ mod tests {
     fn a_size_holds_what_was_asked_for_and_is_not_wasteful() {
         for sizing in some_tables() {
             for entries in (0..2_000).chain([10_000, 1_000_000, 1 << 30]) {
-                let buckets = sizing.buckets_for(entries);
+                let buckets = sizing.bucket_count_for(entries);
                 assert!(capacity(buckets) >= entries);
                 let least = (entries * 20).div_ceil(SLOTS * 17).max(1);
                 assert!(buckets <= least * 5 / 4 + 2, "{buckets} for {entries}");
@@ -101,10 +101,10 @@ mod tests {
     fn a_full_table_grows_and_a_sparse_one_shrinks() {
         for sizing in some_tables() {
             for entries in 1..5_000 {
-                let buckets = sizing.buckets_for(entries);
-                assert!(sizing.buckets_with_headroom(capacity(buckets) + 1) > buckets);
+                let buckets = sizing.bucket_count_for(entries);
+                assert!(sizing.bucket_count_with_headroom(capacity(buckets) + 1) > buckets);
                 let few = (0..entries).rev().find(|few| is_sparse(buckets, *few)).unwrap_or(0);
-                let shrunk = sizing.buckets_with_headroom(few);
+                let shrunk = sizing.bucket_count_with_headroom(few);
                 assert!(shrunk < buckets || buckets < 4, "{buckets} stay {shrunk}");
                 assert!(!is_sparse(shrunk, few) || shrunk < 4, "{buckets} become {shrunk}");
             }
@@ -115,7 +115,7 @@ mod tests {
     fn the_tables_together_are_three_quarters_full_at_any_number_of_keys() {
         for keys in [250, 271, 300, 333, 1_000, 1_111, 3_000, 3_333] {
             let all: usize =
-                TableNumber::all().map(|n| TableSizeSeries::of(n).buckets_for(keys)).sum();
+                TableNumber::all().map(|n| TableSizeSeries::of(n).bucket_count_for(keys)).sum();
             let bytes_a_key = (all * 64) as f64 / (keys * TableNumber::COUNT) as f64;
             assert!((10.3..10.9).contains(&bytes_a_key), "{bytes_a_key} at {keys} a table");
         }

@@ -18,16 +18,16 @@
 //! - A table that has never held an entry has no array. An emptied table keeps one or two buckets.
 
 use super::array::BucketArray;
-use super::bucket::Vacancy;
+use super::bucket::VacantSlotState;
 use super::entry::Entry;
 use super::hash::Tag;
 use super::sizing::{TableSizeSeries, capacity, is_sparse};
 use crate::ids::Location;
-use crate::reclaim::{Guard, Published};
+use crate::reclaim::{Guard, RcuCell};
 
 /// The part of a hash table that is shared with readers.
 pub struct Table {
-    array: Published<BucketArray>,
+    array: RcuCell<BucketArray>,
 }
 
 /// The occupancy counters of a table, which the writer owns. Only the writer can call methods that
@@ -51,7 +51,7 @@ impl TableOccupancy {
 
 impl Table {
     pub fn new() -> Table {
-        Table { array: Published::empty() }
+        Table { array: RcuCell::empty() }
     }
 
     pub fn bytes(&self, guard: &Guard) -> usize {
@@ -78,7 +78,7 @@ impl Table {
 
     /// Returns the current bucket array, which provides access to the marks.
     #[inline]
-    pub fn array<'g>(&'g self, guard: &'g Guard) -> Option<&'g BucketArray> {
+    pub fn bucket_array<'g>(&'g self, guard: &'g Guard) -> Option<&'g BucketArray> {
         self.array.load(guard)
     }
 
@@ -108,12 +108,12 @@ impl Table {
         if self.array.load(guard).is_none_or(|array| used >= capacity(array.bucket_count())) {
             self.rebuild(
                 counts,
-                sizing.buckets_with_headroom(counts.live_entry_count() + 1),
+                sizing.bucket_count_with_headroom(counts.live_entry_count() + 1),
                 guard,
             );
         }
         let array = self.array.load(guard).expect("a table with room has an array");
-        if array.insert(entry) == Vacancy::Deleted {
+        if array.insert(entry) == VacantSlotState::Deleted {
             counts.deleted -= 1;
         }
         counts.live = counts.live.checked_add(1).expect("a table has fewer keys than bytes");
@@ -140,13 +140,13 @@ impl Table {
         let Some(array) = self.array.load(guard) else { return false };
         let Some(place) = array.locate(entry) else { return false };
         array.set_mark(guard, &place, 0);
-        if place.clear() == Vacancy::Deleted {
+        if place.clear() == VacantSlotState::Deleted {
             counts.deleted += 1;
         }
         counts.live -= 1;
         let buckets = array.bucket_count();
         if is_sparse(buckets, counts.live_entry_count()) {
-            let fewer = sizing.buckets_with_headroom(counts.live_entry_count());
+            let fewer = sizing.bucket_count_with_headroom(counts.live_entry_count());
             if fewer < buckets {
                 self.rebuild(counts, fewer, guard);
             }
@@ -161,7 +161,7 @@ impl Table {
     ) -> Option<BucketArray> {
         let announced = entries.len();
         (announced > 0).then(|| {
-            let array = BucketArray::new(sizing.buckets_for(announced));
+            let array = BucketArray::new(sizing.bucket_count_for(announced));
             assert_eq!(array.fill(entries), announced, "the iterator knows its length");
             array
         })
@@ -175,7 +175,7 @@ impl Table {
     ) -> Option<&'g BucketArray> {
         let array = self.array.load(guard);
         *counts = TableOccupancy::default();
-        self.array.withdraw(guard);
+        self.array.clear(guard);
         array
     }
 

@@ -284,7 +284,7 @@ fn changes_of_two_indexes_are_made_together() {
         (&mut first, change(Some(location(1)), None)),
         (&mut second, change(None, Some(location(1)))),
     ];
-    change_indexes_atomically(&mut Vec::from(changes));
+    update_indexes_atomically(&mut Vec::from(changes));
     drop((first, second));
     assert_eq!((any(&one, key), any(&two, key)), (None, Some(location(1))));
     assert_eq!((one.len(), two.len()), (0, 1));

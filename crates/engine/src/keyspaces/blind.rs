@@ -33,8 +33,8 @@ use super::key_index::KeyIndex;
 use super::{KeyspaceState, Keyspaces};
 use crate::error::{Error, Result};
 use crate::ids::Location;
-use crate::index::{DisplacedEntry, DisplacementPause, Entry, Index, KeyHash, TableNumber};
-use crate::log::misses::DiskWait;
+use crate::index::{DisplacedEntry, DisplacementPauseGuard, Entry, Index, KeyHash, TableNumber};
+use crate::log::misses::DiskWaitPolicy;
 use crate::log::read_ahead::ReadAhead;
 use crate::log::{Segment, Segments};
 use crate::reclaim::{Guard, pin};
@@ -60,11 +60,11 @@ const CHUNK_READ_AHEAD: usize = 4 << 20;
 /// Tracks the memory used by displaced entries, which are index entries that writes have replaced
 /// without reading their records.
 #[derive(Debug, Default)]
-pub struct DisplacedBacklog {
+pub struct DisplacedEntryBacklog {
     pub bytes: Arc<AtomicU64>,
 }
 
-impl DisplacedBacklog {
+impl DisplacedEntryBacklog {
     /// Returns the memory limit for displaced entries in bytes. Writes in flight may exceed it.
     pub fn limit(segments: &Segments) -> u64 {
         (segments.memory.bytes() / SHARE_OF_BUDGET).max(MIN_BACKLOG_BYTES)
@@ -74,7 +74,7 @@ impl DisplacedBacklog {
     /// current budget.
     pub fn max_bytes(&self, segments: &Segments) -> u64 {
         let more =
-            if segments.memory.is_exceeded() { DisplacedBacklog::limit(segments) } else { 0 };
+            if segments.memory.is_exceeded() { DisplacedEntryBacklog::limit(segments) } else { 0 };
         self.bytes.load(Ordering::Relaxed) + more
     }
 
@@ -85,17 +85,17 @@ impl DisplacedBacklog {
     /// Returns whether verification should start. The threshold leaves room for writes that arrive
     /// while it runs.
     pub fn needs_verification(&self, segments: &Segments) -> bool {
-        self.bytes.load(Ordering::Relaxed) >= DisplacedBacklog::limit(segments) / 4 * 3
+        self.bytes.load(Ordering::Relaxed) >= DisplacedEntryBacklog::limit(segments) / 4 * 3
     }
 
     pub fn is_full(&self, segments: &Segments) -> bool {
-        self.bytes.load(Ordering::Relaxed) >= DisplacedBacklog::limit(segments)
+        self.bytes.load(Ordering::Relaxed) >= DisplacedEntryBacklog::limit(segments)
     }
 }
 
 /// Returns the segment and location of the record that a write of `key` may replace without reading
 /// it. The result is only a hint unless the caller holds the index lock.
-pub fn find_displaceable_record<'g>(
+pub fn find_blind_write_target<'g>(
     segments: &'g Segments,
     keyspace: &KeyspaceState,
     (hash, key): (KeyHash, &[u8]),
@@ -104,14 +104,15 @@ pub fn find_displaceable_record<'g>(
     let KeyIndex::Hashed(index) = &keyspace.index else { return None };
     let location = index.displaceable_location(guard, hash, key)?;
     let segment = segments.get(location, guard)?;
-    let must_be_read = segment.has_deadlines() || segment.is_being_rewritten_at(location.offset());
+    let must_be_read =
+        segment.has_deadline_records() || segment.is_being_rewritten_at(location.offset());
     (!must_be_read).then_some((segment, location))
 }
 
 /// Filters `locations` by checking the records whose index entries were replaced without being
 /// read. Records that are stale or whose keys are unreadable are removed, and any read errors are
 /// returned. The thread must have stayed pinned since it obtained the locations and entries.
-pub fn omit_stale(
+pub fn remove_stale_locations(
     segments: &Segments,
     locations: &mut Vec<Location>,
     displaced: &[DisplacedEntry],
@@ -147,24 +148,24 @@ fn stale_length(
 ///
 /// # Errors
 /// Fails if the key of a record cannot be read. All other entries are still checked.
-pub fn verify_all(segments: &Segments, keyspaces: &Keyspaces) -> Result<()> {
+pub fn verify_all_blind_writes(segments: &Segments, keyspaces: &Keyspaces) -> Result<()> {
     verify(segments, keyspaces.all().iter().map(|keyspace| &**keyspace), |_| true)
 }
 
 /// Verifies all displaced entries if their memory usage is approaching its limit.
-pub fn verify_if_due(segments: &Segments, keyspaces: &Keyspaces) {
+pub fn verify_blind_writes_if_due(segments: &Segments, keyspaces: &Keyspaces) {
     if keyspaces.backlog.needs_verification(segments) {
         // Ignore unreadable records here, because scrubbing reports them.
-        let _ = verify_all(segments, keyspaces);
+        let _ = verify_all_blind_writes(segments, keyspaces);
     }
 }
 
-/// Verifies the displaced entries of one keyspace. See [`verify_all`].
+/// Verifies the displaced entries of one keyspace. See [`verify_all_blind_writes`].
 pub fn verify_keyspace(segments: &Segments, keyspace: &KeyspaceState) -> Result<()> {
     verify(segments, [keyspace].into_iter(), |_| true)
 }
 
-/// Verifies the displaced entries that point into one segment. See [`verify_all`].
+/// Verifies the displaced entries that point into one segment. See [`verify_all_blind_writes`].
 pub fn verify_segment(segments: &Segments, keyspaces: &Keyspaces, segment: &Segment) -> Result<()> {
     verify_before(segments, keyspaces, segment, u64::MAX)
 }
@@ -186,7 +187,7 @@ fn verify_before(
 pub fn complete<'k>(
     segments: &Segments,
     keyspace: &'k KeyspaceState,
-) -> Option<DisplacementPause<'k>> {
+) -> Option<DisplacementPauseGuard<'k>> {
     let KeyIndex::Hashed(index) = &keyspace.index else { return None };
     let pause = index.pause_displacement();
     let _ = verify_keyspace(segments, keyspace);
@@ -220,7 +221,7 @@ impl<'a> RewriteGuard<'a> {
     /// maintenance lock.
     ///
     /// # Errors
-    /// Fails in the same cases as [`verify_all`].
+    /// Fails in the same cases as [`verify_all_blind_writes`].
     pub fn begin(
         segments: &'a Segments,
         keyspaces: &'a Keyspaces,
@@ -236,7 +237,7 @@ impl<'a> RewriteGuard<'a> {
     /// unless `offset` is already covered.
     ///
     /// # Errors
-    /// Fails in the same cases as [`verify_all`], after which the rewrite must be abandoned.
+    /// Fails in the same cases as [`verify_all_blind_writes`], after which the rewrite must be abandoned.
     pub fn advance_to(&self, offset: u64) -> Result<()> {
         let RewriteGuard { segments, keyspaces, segment } = *self;
         if segment.is_being_rewritten_at(offset) {
@@ -268,14 +269,14 @@ fn verify<'k>(
     let mut all: Vec<(&Index, TableNumber, Entry)> = Vec::new();
     for keyspace in keyspaces {
         let KeyIndex::Hashed(index) = &keyspace.index else { continue };
-        index.for_each_displaced(|table, entry| {
+        index.for_each_displaced_entry(|table, entry| {
             if is_wanted(entry.location()) {
                 all.push((index, table, entry));
             }
         });
     }
     all.sort_unstable_by_key(|(.., entry)| entry.location());
-    let mut read_ahead = ReadAhead::with_distance(MAX_DISTANCE);
+    let mut read_ahead = ReadAhead::with_merge_distance(MAX_DISTANCE);
     let mut outcome = Ok(());
     for (number, (index, table, entry)) in all.iter().enumerate() {
         read_ahead.advance_to(segments, &all, number, |(.., entry)| entry.location());
@@ -292,17 +293,17 @@ fn verify_entry(
 ) -> Result<()> {
     let guard = pin();
     // Another thread may already have verified the entry, in which case its segment may be gone.
-    let Some(displaced) = index.displaced(table, entry) else { return Ok(()) };
-    match DiskWait::always_allowed(|| stale_length(segments, &displaced, &guard)) {
+    let Some(displaced) = index.find_displaced_entry(table, entry) else { return Ok(()) };
+    match DiskWaitPolicy::with_disk_wait_allowed(|| stale_length(segments, &displaced, &guard)) {
         Ok(Some(length)) => {
-            if index.forget_displaced(table, &displaced)
+            if index.discard_displaced_entry(table, &displaced)
                 && let Some(segment) = segments.get(entry.location(), &guard)
             {
-                segment.add_stale(length);
+                segment.add_stale_bytes(length);
             }
         }
         Ok(None) => index.writer().restore(table, &displaced),
-        Err(error) if index.displaced(table, entry).is_some() => return Err(error),
+        Err(error) if index.find_displaced_entry(table, entry).is_some() => return Err(error),
         Err(_) => {}
     }
     Ok(())

@@ -22,7 +22,7 @@
 
 use std::collections::BTreeMap;
 
-use super::removed_ranges::{AllRemovedRanges, KeySpan, RemovedRanges};
+use super::removed_ranges::{KeySpan, RemovedRanges, RemovedRangesByKeyspace};
 use super::types::KeyspaceTypes;
 use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, Sequence};
@@ -73,7 +73,7 @@ pub struct CatalogEntry {
 pub struct Catalog {
     entries: BTreeMap<KeyspaceNumber, CatalogEntry>,
     types: BTreeMap<KeyspaceNumber, KeyspaceTypes>,
-    removed_ranges: AllRemovedRanges,
+    removed_ranges: RemovedRangesByKeyspace,
 }
 
 impl Catalog {
@@ -85,7 +85,7 @@ impl Catalog {
     }
 
     /// Returns whether `number` is a keyspace number that records in the log may carry.
-    pub fn is_known_number(&self, number: KeyspaceNumber) -> bool {
+    pub fn is_known_keyspace(&self, number: KeyspaceNumber) -> bool {
         number == KeyspaceNumber::DEFAULT || self.entries.contains_key(&number)
     }
 
@@ -147,7 +147,7 @@ impl Catalog {
     }
 
     /// Returns a keyspace number that is not in the catalog and satisfies `is_free`.
-    pub fn unused_number(
+    pub fn find_unused_keyspace_number(
         &self,
         is_free: impl Fn(KeyspaceNumber) -> bool,
     ) -> Option<KeyspaceNumber> {
@@ -169,7 +169,7 @@ impl Catalog {
     }
 
     /// Returns whether the list of removed ranges is below its size limit.
-    pub fn has_room_for_range(&self) -> bool {
+    pub fn can_record_range_removal(&self) -> bool {
         self.removed_ranges.length() < MAX_REMOVED_RANGES_LENGTH
     }
 
@@ -201,7 +201,7 @@ impl Catalog {
 
     /// Forgets dropped keyspaces and removed ranges once no segment can contain their records.
     /// `oldest` is the sequence number at which the oldest segment was created.
-    pub fn prune_removed(&mut self, oldest: Sequence) {
+    pub fn prune_obsolete_removals(&mut self, oldest: Sequence) {
         // Allow one extra sequence number, because compaction may just have copied a record into a
         // segment created right after the last write.
         let may_have_records = |removed: Sequence| oldest <= removed.next();
@@ -275,8 +275,8 @@ impl Catalog {
             }
         }
         let removed_ranges = match rest {
-            [] => AllRemovedRanges::default(),
-            _ => AllRemovedRanges::decode(rest)?,
+            [] => RemovedRangesByKeyspace::default(),
+            _ => RemovedRangesByKeyspace::decode(rest)?,
         };
         Ok(Catalog { entries, types, removed_ranges })
     }
@@ -289,7 +289,7 @@ mod tests {
     const HASHED: KeyspaceKind = KeyspaceKind::Hashed;
 
     fn create(catalog: &mut Catalog, name: &str, last: u64) -> KeyspaceNumber {
-        let number = catalog.unused_number(|_| true);
+        let number = catalog.find_unused_keyspace_number(|_| true);
         catalog.create(name, HASHED, number, Sequence(last)).unwrap()
     }
 
@@ -323,9 +323,9 @@ mod tests {
         let one = create(&mut catalog, "one", 0);
         catalog.mark_dropped(one, Sequence(9));
         assert_eq!(catalog.find("one"), None);
-        catalog.prune_removed(Sequence(10));
+        catalog.prune_obsolete_removals(Sequence(10));
         assert_ne!(create(&mut catalog, "two", 9), one);
-        catalog.prune_removed(Sequence(11));
+        catalog.prune_obsolete_removals(Sequence(11));
         assert_eq!(create(&mut catalog, "one", 11), one);
     }
 

@@ -68,9 +68,9 @@ impl KeyIndex {
 
     /// Returns how many index entries have been restored after a write of a different key with the
     /// same hash replaced them.
-    pub fn restored_count(&self) -> u64 {
+    pub fn restored_entry_count(&self) -> u64 {
         match self {
-            KeyIndex::Hashed(index) => index.restored_count(),
+            KeyIndex::Hashed(index) => index.restored_entry_count(),
             KeyIndex::Ordered(_) => 0,
         }
     }
@@ -153,12 +153,12 @@ impl KeyIndex {
 
     /// Removes `key` if its newest record is at `location`. Returns whether it was removed.
     pub fn remove(&self, hash: KeyHash, key: &[u8], location: Location) -> bool {
-        self.remove_then(hash, key, location, || ())
+        self.remove_with_callback(hash, key, location, || ())
     }
 
     /// Removes a key like [`remove`](KeyIndex::remove) and, on success, calls `then` while the
     /// index is still locked.
-    pub fn remove_then(
+    pub fn remove_with_callback(
         &self,
         hash: KeyHash,
         key: &[u8],
@@ -190,7 +190,7 @@ impl KeyIndex {
     pub fn locations(&self, part: TableNumber) -> Vec<Location> {
         match self {
             KeyIndex::Hashed(index) => {
-                let (entries, _) = index.entries_with_displaced(part);
+                let (entries, _) = index.entries_including_displaced(part);
                 entries.into_iter().map(|entry| entry.location()).collect()
             }
             KeyIndex::Ordered(tree) => {
@@ -215,13 +215,13 @@ pub fn find_in_ordered_index<E>(
     key: &[u8],
     confirm: impl FnMut(Location) -> Result<bool, E>,
 ) -> Result<Option<Location>, E> {
-    first_confirmed(view.candidates(key), confirm)
+    find_matching_candidate(view.candidate_locations(key), confirm)
 }
 
 /// Returns the first candidate that `confirm` accepts. An error is returned only if none is
 /// accepted.
 #[inline]
-pub fn first_confirmed<E>(
+pub fn find_matching_candidate<E>(
     candidates: impl Iterator<Item = Location>,
     mut confirm: impl FnMut(Location) -> Result<bool, E>,
 ) -> Result<Option<Location>, E> {

@@ -28,7 +28,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
-use self::blind::DisplacedBacklog;
+use self::blind::DisplacedEntryBacklog;
 use self::catalog::{Catalog, CatalogEntry, KeyspaceKind};
 use self::cold_records::ColdRecordDetector;
 use self::key_index::{IndexLock, KeyIndex};
@@ -37,7 +37,7 @@ use crate::ids::{KeyspaceNumber, Location, Sequence};
 use crate::index::Index;
 use crate::log::Segments;
 use crate::ordered::{KeySource, Tree};
-use crate::reclaim::{Guard, Published, collect, pin};
+use crate::reclaim::{Guard, RcuCell, collect, pin};
 
 /// The in-memory state of a keyspace, which may since have been dropped.
 #[derive(Debug)]
@@ -79,13 +79,13 @@ impl KeyspaceState {
     }
 
     /// Returns the sequence number up to which the keyspace's records have been invalidated.
-    pub fn invalidated_up_to(&self) -> Sequence {
+    pub fn last_invalidated_sequence(&self) -> Sequence {
         Sequence(self.removed.load(Ordering::Acquire))
     }
 
     /// Returns whether a record was invalidated by clearing the keyspace or by removing a range.
     pub fn is_removed(&self, key: &[u8], sequence: Sequence) -> bool {
-        sequence <= self.invalidated_up_to()
+        sequence <= self.last_invalidated_sequence()
             || sequence.0 <= self.last_in_ranges.load(Ordering::Acquire)
                 && self.with_removed_ranges(|ranges| ranges.covers_record(key, sequence))
     }
@@ -109,7 +109,7 @@ impl KeyspaceState {
     /// # Errors
     /// Fails if a record needed for a key comparison cannot be read, in which case some keys may
     /// already have been removed.
-    pub fn remove_ranges_after<R: KeySource>(
+    pub fn replay_range_removals<R: KeySource>(
         &self,
         removals: u64,
         records: &R,
@@ -171,11 +171,11 @@ type Others = BTreeMap<KeyspaceNumber, Arc<KeyspaceState>>;
 pub struct Keyspaces {
     /// The default keyspace, which is kept outside the map so that accessing it needs no lookup.
     default: Arc<KeyspaceState>,
-    others: Published<Others>,
+    others: RcuCell<Others>,
     /// Keyspaces dropped since startup. Their numbers are not reused while a handle that could
     /// write to them still exists.
     dropped: Mutex<BTreeMap<KeyspaceNumber, Weak<KeyspaceState>>>,
-    pub backlog: DisplacedBacklog,
+    pub backlog: DisplacedEntryBacklog,
 }
 
 impl Keyspaces {
@@ -194,8 +194,8 @@ impl Keyspaces {
             Arc::new(KeyspaceState::new(number, &entry, RemovedRanges::default()))
         });
         let dropped = Mutex::default();
-        let backlog = DisplacedBacklog::default();
-        Keyspaces { default, others: Published::new(all), dropped, backlog }
+        let backlog = DisplacedEntryBacklog::default();
+        Keyspaces { default, others: RcuCell::new(all), dropped, backlog }
     }
 
     pub fn default_keyspace(&self) -> &Arc<KeyspaceState> {
@@ -241,12 +241,12 @@ impl Keyspaces {
     }
 
     /// Frees the history entries of hash indexes that no snapshot needs.
-    pub fn free_history(&self) {
+    pub fn prune_history(&self) {
         /// Maximum number of entries freed per step, which bounds how long writers wait.
         const FREED: usize = 1024;
         for keyspace in self.all() {
             let KeyIndex::Hashed(index) = &keyspace.index else { continue };
-            while index.free_history(FREED) {}
+            while index.prune_history(FREED) {}
         }
     }
 
@@ -266,7 +266,7 @@ impl Keyspaces {
     ///
     /// Each step blocks writers, so the work is split into short steps with pauses in between. A
     /// large backlog takes several calls.
-    pub fn free_unused(&self, tolerated: u64) {
+    pub fn reclaim_unused_index_nodes(&self, tolerated: u64) {
         /// Maximum number of pauses per call. After that, each remaining index gets a single step.
         const STEPS: usize = 64;
         /// Maximum number of nodes that a step frees.
@@ -292,7 +292,7 @@ impl Keyspaces {
 
     /// Returns an unused number for a new keyspace. If `wanted` is given, only that number is
     /// considered.
-    pub fn unused_number(
+    pub fn find_unused_keyspace_number(
         &self,
         catalog: &Catalog,
         wanted: Option<KeyspaceNumber>,
@@ -300,7 +300,9 @@ impl Keyspaces {
         let mut dropped = self.dropped.lock().unwrap_or_else(PoisonError::into_inner);
         dropped.retain(|_, keyspace| keyspace.strong_count() > 0);
         let is_wanted = |number| wanted.is_none_or(|wanted| wanted == number);
-        catalog.unused_number(|number| is_wanted(number) && !dropped.contains_key(&number))
+        catalog.find_unused_keyspace_number(|number| {
+            is_wanted(number) && !dropped.contains_key(&number)
+        })
     }
 
     /// Creates the in-memory state for a keyspace that has been added to the catalog.

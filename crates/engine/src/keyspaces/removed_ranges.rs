@@ -173,14 +173,14 @@ impl RemovedRanges {
 
 /// The removed ranges of all keyspaces.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct AllRemovedRanges {
+pub struct RemovedRangesByKeyspace {
     by_keyspace: BTreeMap<KeyspaceNumber, RemovedRanges>,
     /// Total number of range removals ever made, which is also the number assigned to the latest
     /// one.
     removals: u64,
 }
 
-impl AllRemovedRanges {
+impl RemovedRangesByKeyspace {
     /// Returns the total number of range removals ever made.
     pub fn removal_count(&self) -> u64 {
         self.removals
@@ -245,10 +245,10 @@ impl AllRemovedRanges {
     ///
     /// # Errors
     /// Returns a description of the problem if the encoding is malformed.
-    pub fn decode(bytes: &[u8]) -> Result<AllRemovedRanges, &'static str> {
+    pub fn decode(bytes: &[u8]) -> Result<RemovedRangesByKeyspace, &'static str> {
         const SHORT: &str = "the list of removed ranges has a wrong length";
         let (header, mut rest) = bytes.split_at_checked(12).ok_or(SHORT)?;
-        let mut all = AllRemovedRanges { removals: u64_at(header, 0), ..Default::default() };
+        let mut all = RemovedRangesByKeyspace { removals: u64_at(header, 0), ..Default::default() };
         for _ in 0..u32_at(header, 8) {
             let (fixed, after) = rest.split_at_checked(ENTRY_LENGTH).ok_or(SHORT)?;
             let (start, after) = after.split_at_checked(u32_at(fixed, 4) as usize).ok_or(SHORT)?;
@@ -295,7 +295,7 @@ mod tests {
 
     #[test]
     fn a_list_does_not_grow_with_neighbors() {
-        let mut all = AllRemovedRanges::default();
+        let mut all = RemovedRangesByKeyspace::default();
         for day in 10..30 {
             let next = span(&format!("{day}/"), &format!("{day}0"));
             let next = all.of(ONE).merge_with_neighbors(next, |_| Ok::<_, ()>(false)).unwrap();
@@ -320,7 +320,7 @@ mod tests {
 
     #[test]
     fn a_range_is_forgotten_with_its_records() {
-        let mut all = AllRemovedRanges::default();
+        let mut all = RemovedRangesByKeyspace::default();
         all.add(ONE, &span("a", "b"), Sequence(5));
         all.add(ONE, &span("c", "d"), Sequence(9));
         all.retain(|last| last >= Sequence(7));
@@ -335,7 +335,7 @@ mod tests {
         fn the_newest_range_of_a_key_counts(
             ranges in prop::collection::vec(("[a-d]{0,2}", "[a-d]{0,2}", 0..3u64), 0..12),
         ) {
-            let mut all = AllRemovedRanges::default();
+            let mut all = RemovedRangesByKeyspace::default();
             let mut last = 0;
             let mut added = Vec::new();
             for (start, end, step) in ranges {
@@ -349,10 +349,10 @@ mod tests {
             let mut bytes = Vec::new();
             all.encode(&mut bytes);
             prop_assert_eq!(bytes.len(), 12 + all.length());
-            let decoded = AllRemovedRanges::decode(&bytes);
+            let decoded = RemovedRangesByKeyspace::decode(&bytes);
             prop_assert_eq!(decoded.as_ref(), Ok(&all));
             for length in 0..bytes.len() {
-                prop_assert!(AllRemovedRanges::decode(&bytes[..length]).is_err());
+                prop_assert!(RemovedRangesByKeyspace::decode(&bytes[..length]).is_err());
             }
             let ranges = all.of(ONE);
             for key in ["a", "aa", "ab", "add", "b", "ba", "c", "cd", "d", "dd", "ddd", "e"] {
@@ -368,7 +368,7 @@ mod tests {
 
         #[test]
         fn arbitrary_input_does_not_panic(bytes in prop::collection::vec(any::<u8>(), 0..200)) {
-            let _ = AllRemovedRanges::decode(&bytes);
+            let _ = RemovedRangesByKeyspace::decode(&bytes);
         }
     }
 }

@@ -5,8 +5,8 @@ use crate::disk::Disk;
 use crate::error::{Error, Result};
 use crate::manifest::StoreOrigin;
 use crate::names::StorePaths;
-use crate::store::batch::WriteBatch;
 use crate::store::core::StoreCore;
+use crate::store::write::batch::WriteBatch;
 
 /// Replays the commands of a KVS1 store into an empty store, and then archives the original files.
 ///
@@ -40,7 +40,7 @@ pub(crate) fn convert(core: &StoreCore, logs: &[Kvs1Log]) -> Result<()> {
     core.syncer.seal_full_segments()?;
     core.syncer.sync()?;
     core.contents.segments.set_origin(StoreOrigin::Kvs1Converted)?;
-    archive_originals(&*core.contents.segments.disk, &core.contents.segments.names, logs)?;
+    archive_original_logs(&*core.contents.segments.disk, &core.contents.segments.names, logs)?;
     core.contents.segments.set_origin(StoreOrigin::Native)
 }
 
@@ -49,7 +49,7 @@ pub(crate) fn convert(core: &StoreCore, logs: &[Kvs1Log]) -> Result<()> {
 /// # Errors
 /// Returns [`Error::Io`] if a file cannot be moved. Calling this again continues with the remaining
 /// files.
-pub(crate) fn archive_originals(
+pub(crate) fn archive_original_logs(
     disk: &dyn Disk,
     names: &StorePaths,
     logs: &[Kvs1Log],

@@ -36,7 +36,7 @@ const SCRATCH_KEPT: usize = 1 << 20;
 /// The effect of an operation on its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(feature = "server"), non_exhaustive)]
-pub enum Effect<'a> {
+pub enum WriteEffect<'a> {
     /// Sets the value.
     Set {
         /// The new value of the key.
@@ -59,7 +59,7 @@ pub struct Operation<'a> {
     /// The key to set or remove.
     pub key: &'a [u8],
     /// The effect on the key.
-    pub effect: Effect<'a>,
+    pub effect: WriteEffect<'a>,
 }
 
 /// A pending write that can be encoded as a log record.
@@ -83,8 +83,10 @@ impl<'a> Operation<'a> {
         batch: BatchPosition,
     ) -> Record<'a> {
         let (kind, value, tag, expires_at) = match self.effect {
-            Effect::Set { value, tag, expires_at } => (RecordKind::Set, value, tag, expires_at),
-            Effect::Remove => (RecordKind::Remove, &[][..], ValueTag::PLAIN, None),
+            WriteEffect::Set { value, tag, expires_at } => {
+                (RecordKind::Set, value, tag, expires_at)
+            }
+            WriteEffect::Remove => (RecordKind::Remove, &[][..], ValueTag::PLAIN, None),
         };
         let Operation { keyspace, key, .. } = *self;
         Record { kind, batch, shard, keyspace, sequence, expires_at, tag, key, value }
@@ -97,15 +99,15 @@ impl Appendable for Operation<'_> {
     }
 
     fn claim(&self) -> SpaceClaim {
-        if self.effect == Effect::Remove { SpaceClaim::Remove } else { SpaceClaim::Growth }
+        if self.effect == WriteEffect::Remove { SpaceClaim::Remove } else { SpaceClaim::Growth }
     }
 
     fn encoded_length(&self) -> u64 {
         match self.effect {
-            Effect::Set { value, expires_at, .. } => {
+            WriteEffect::Set { value, expires_at, .. } => {
                 encoded_length(self.key.len(), value.len(), expires_at)
             }
-            Effect::Remove => encoded_length(self.key.len(), 0, None),
+            WriteEffect::Remove => encoded_length(self.key.len(), 0, None),
         }
     }
 }
@@ -337,7 +339,7 @@ impl Appender {
     }
 
     fn make_room<D: Appendable>(&mut self, drafts: &[D], claim: SpaceClaim) -> Result<()> {
-        let length = check_batch(drafts.iter().map(Appendable::encoded_length))?;
+        let length = check_batch_size(drafts.iter().map(Appendable::encoded_length))?;
         let fits = |active: &ActiveSegment| {
             active.offset + length + TAIL_PADDING <= active.write_limit(&self.segments)
         };
@@ -390,7 +392,7 @@ impl Appender {
     }
 
     /// Stops appending to the active segment if it contains records, for example before a backup.
-    pub fn retire_active_if_used(&mut self) {
+    pub fn retire_segment_if_nonempty(&mut self) {
         if self.active.as_ref().is_some_and(|active| active.offset > HEADER_LENGTH) {
             self.retire_active();
         }
@@ -406,7 +408,7 @@ impl Appender {
 
 /// Returns how much of the reserved disk space a batch may use, which is the least that any of its
 /// records may use.
-pub fn batch_claim<D: Appendable>(drafts: &[D]) -> SpaceClaim {
+pub fn space_claim_for_batch<D: Appendable>(drafts: &[D]) -> SpaceClaim {
     drafts.iter().map(Appendable::claim).min().unwrap_or(SpaceClaim::Growth)
 }
 
@@ -414,7 +416,7 @@ pub fn batch_claim<D: Appendable>(drafts: &[D]) -> SpaceClaim {
 ///
 /// # Errors
 /// Returns [`Error::TooLarge`] if they do not fit.
-pub fn check_batch(lengths: impl Iterator<Item = u64>) -> Result<u64> {
+pub fn check_batch_size(lengths: impl Iterator<Item = u64>) -> Result<u64> {
     let (count, length, last) =
         lengths.fold((0, 0, 0), |(count, sum, _), next| (count + 1, sum + next, next));
     let maximum = if count > 1 { MAX_SEGMENT_SIZE } else { MAX_BATCH_BYTES };

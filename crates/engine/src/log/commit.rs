@@ -22,7 +22,7 @@ use crate::ids::{KeyspaceNumber, Location, Sequence};
 use crate::index::KeyHash;
 use crate::ordered::{PathHint, RecordContent, Target};
 use crate::record::RecordKind;
-use crate::store::deadline::ReusedValues;
+use crate::store::write::deadline::ReusedValues;
 
 /// The cause reported if a panic interrupted a commit.
 const PANICKED: &str = "the thread that committed it panicked";
@@ -62,12 +62,12 @@ pub struct UnsyncedBatch {
     pub values: ReusedValues,
     pub last: Sequence,
     /// How to notify the writer when the batch commits or fails.
-    pub completion: Completion,
+    pub completion: CompletionNotifier,
 }
 
 impl UnsyncedBatch {
     /// Creates an empty batch, which only waits for earlier batches to commit.
-    pub fn without_changes(completion: Completion) -> UnsyncedBatch {
+    pub fn without_changes(completion: CompletionNotifier) -> UnsyncedBatch {
         let changes = Vec::new();
         let values = ReusedValues::default();
         let last = Sequence(0);
@@ -76,7 +76,7 @@ impl UnsyncedBatch {
 }
 
 /// How to report the result of a batch.
-pub enum Completion {
+pub enum CompletionNotifier {
     /// Wake a thread that waits on the group.
     Thread,
     /// Invoke a callback on one of the store's threads.
@@ -108,7 +108,7 @@ impl Drop for CommitGroup {
         let unknown = Error::OutcomeUnknown { cause: PANICKED.to_owned() };
         self.group.finish(Err(unknown.clone()));
         for pending in self.pending.drain(..) {
-            if let Completion::Call(done) = pending.completion {
+            if let CompletionNotifier::Call(done) = pending.completion {
                 // The callback may panic too, which must not escape from this destructor.
                 let _ = catch_unwind(AssertUnwindSafe(|| done(Err(unknown.clone()))));
             }
@@ -119,7 +119,7 @@ impl Drop for CommitGroup {
 impl CommitGroup {
     /// Returns whether any batch has a blocked thread that could lead the commit.
     pub fn has_waiting_thread(&self) -> bool {
-        self.pending.iter().any(|pending| matches!(pending.completion, Completion::Thread))
+        self.pending.iter().any(|pending| matches!(pending.completion, CompletionNotifier::Thread))
     }
 }
 

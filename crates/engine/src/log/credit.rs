@@ -80,7 +80,7 @@ impl WriteCredit {
         self.appended.store(bytes, Relaxed);
     }
 
-    pub fn is_urgent(&self) -> bool {
+    pub fn is_compaction_urgent(&self) -> bool {
         self.is_urgent.load(Relaxed)
     }
 

@@ -27,9 +27,9 @@ impl KeySource for LogKeyReader<'_> {
 
     fn with_key<T>(&self, location: Location, read: impl Fn(&[u8]) -> T) -> Result<T> {
         let segment = self.segment(location);
-        segment
-            .key(self.guard, location.offset(), &read)
-            .or_else(|error| Ok(read(&segment.corrupt.recovered_key_or(location.offset(), error)?)))
+        segment.key(self.guard, location.offset(), &read).or_else(|error| {
+            Ok(read(&segment.corrupt.recovered_key_or_error(location.offset(), error)?))
+        })
     }
 
     fn announce(&self, locations: impl Iterator<Item = Location>) {

@@ -33,14 +33,14 @@ const MAX_DIRECT_READS: usize = 32;
 const NEIGHBOURHOOD: u64 = 8 << 10;
 
 thread_local! {
-    static WAITING: Cell<DiskWait> = const { Cell::new(DiskWait::Allowed) };
+    static WAITING: Cell<DiskWaitPolicy> = const { Cell::new(DiskWaitPolicy::Allowed) };
     static LONGEST_RECORD: Cell<usize> = const { Cell::new(usize::MAX) };
     static NOTED: RefCell<Vec<Miss>> = const { RefCell::new(Vec::new()) };
 }
 
 /// Whether reads may wait for the disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DiskWait {
+pub enum DiskWaitPolicy {
     /// Reads block for as long as the disk takes.
     Allowed,
     /// A read of a record that is not in memory fails with
@@ -49,29 +49,29 @@ pub enum DiskWait {
     Refused,
 }
 
-impl DiskWait {
+impl DiskWaitPolicy {
     /// Runs `read` with this mode applied to the current thread's reads. `read` must not write to a
     /// store.
     #[inline(always)]
     pub fn during<T>(self, read: impl FnOnce() -> T) -> T {
-        let _restored = (self == DiskWait::Refused).then(|| Restored(WAITING.replace(self)));
+        let _restored = (self == DiskWaitPolicy::Refused).then(|| Restored(WAITING.replace(self)));
         read()
     }
 
     /// Runs `read` with disk waits allowed, even if an outer scope has disallowed them.
-    pub(crate) fn always_allowed<T>(read: impl FnOnce() -> T) -> T {
-        let _restored = Restored(WAITING.replace(DiskWait::Allowed));
+    pub(crate) fn with_disk_wait_allowed<T>(read: impl FnOnce() -> T) -> T {
+        let _restored = Restored(WAITING.replace(DiskWaitPolicy::Allowed));
         read()
     }
 
     #[inline]
     pub(crate) fn is_disk_wait_forbidden() -> bool {
-        WAITING.get() == DiskWait::Refused
+        WAITING.get() == DiskWaitPolicy::Refused
     }
 }
 
 /// Restores the thread's previous waiting mode when dropped, including after a panic.
-struct Restored(DiskWait);
+struct Restored(DiskWaitPolicy);
 
 impl Drop for Restored {
     #[inline]
@@ -96,7 +96,7 @@ pub fn with_max_record_length<T>(bytes: usize, read: impl FnOnce() -> T) -> T {
     read()
 }
 
-pub(super) fn is_too_long(record_length: usize) -> bool {
+pub(super) fn exceeds_max_record_length(record_length: usize) -> bool {
     record_length > LONGEST_RECORD.get()
 }
 
@@ -159,13 +159,13 @@ impl Miss {
 }
 
 /// The records that non-blocking reads did not find in memory. Pass them to
-/// [`KvStore::fetch`](crate::KvStore::fetch) to load them.
+/// [`KvStore::fetch_missed_records`](crate::KvStore::fetch_missed_records) to load them.
 #[derive(Debug)]
 pub struct CacheMisses(Vec<Miss>);
 
 impl CacheMisses {
     /// Returns whether this thread has recorded a miss since the last [`take`](CacheMisses::take).
-    pub fn any_recorded() -> bool {
+    pub fn has_recorded_misses() -> bool {
         NOTED.with_borrow(|noted| !noted.is_empty())
     }
 
@@ -214,7 +214,7 @@ impl CacheMisses {
         }
         for part in apart.chunks(MAX_DIRECT_READS) {
             let mut part = CacheMisses(part.to_vec());
-            CacheMisses::fetch_directly([&mut part], segments);
+            CacheMisses::fetch_with_direct_io([&mut part], segments);
             self.0.append(&mut part.0);
         }
         if self.0.len() > 1 {
@@ -235,7 +235,7 @@ impl CacheMisses {
     /// Loads records into the record cache with concurrent direct reads, which take less than half
     /// the CPU time of reads through the page cache. Large records and failed reads remain in their
     /// miss lists.
-    pub(crate) fn fetch_directly<'m>(
+    pub(crate) fn fetch_with_direct_io<'m>(
         all: impl IntoIterator<Item = &'m mut CacheMisses>,
         segments: &Segments,
     ) {
@@ -245,7 +245,7 @@ impl CacheMisses {
         let start = |miss: &'_ Miss| {
             let segment =
                 miss.segment(segments, &guard).filter(|_| miss.need == FetchScope::Record)?;
-            Some((segment, segment.speculative_read(&guard, miss.location.offset())))
+            Some((segment, segment.speculative_read_request(&guard, miss.location.offset())))
         };
         let mut wanted: Vec<_> = misses.filter_map(|miss| Some((start(miss)?, miss))).collect();
         let mut kept = Vec::with_capacity(wanted.len());

@@ -49,6 +49,6 @@ pub mod sections;
 pub mod segment;
 pub mod segments;
 
-pub use append::{Appender, Effect, Operation};
+pub use append::{Appender, Operation, WriteEffect};
 pub use segment::Segment;
 pub use segments::Segments;

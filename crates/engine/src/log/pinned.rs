@@ -33,7 +33,7 @@ impl PinnedBytes {
         if value.len() < LONG_VALUE {
             return None;
         }
-        let header = segment.header(guard, offset).ok().filter(|it| !it.is_compressed())?;
+        let header = segment.read_header(guard, offset).ok().filter(|it| !it.is_compressed())?;
         let start = offset + header.key_range().end as u64;
         let file = segment.file();
         let segment = Arc::clone(segment);

@@ -37,14 +37,14 @@ pub struct ReadAhead {
 
 impl Default for ReadAhead {
     fn default() -> ReadAhead {
-        ReadAhead::with_distance(MAX_DISTANCE)
+        ReadAhead::with_merge_distance(MAX_DISTANCE)
     }
 }
 
 impl ReadAhead {
     /// Creates a read-ahead state that merges records up to `distance` bytes apart into one
     /// request.
-    pub fn with_distance(distance: u64) -> ReadAhead {
+    pub fn with_merge_distance(distance: u64) -> ReadAhead {
         ReadAhead { distance, announced: 0, due: 0 }
     }
 
@@ -179,7 +179,7 @@ mod tests {
     #[test]
     fn a_batch_is_always_announced_ahead_of_the_reader() {
         const STEP: u64 = 8 << 10;
-        let options = Options::tiny().disk(Arc::new(SimDisk::new()));
+        let options = Options::tiny_for_tests().disk(Arc::new(SimDisk::new()));
         let store = KvStore::open_with("/store", options).unwrap();
         // No segment occupies this slot, so nothing is actually read.
         let places: Vec<Location> = (1..10_000).map(|number| place(900, number * STEP)).collect();

@@ -16,7 +16,7 @@ use quick_cache::{DefaultHashBuilder, OptionsBuilder, Weighter};
 
 use crate::ids::{ALIGNMENT, SegmentId};
 use crate::limits::MAX_SEGMENT_SIZE;
-use crate::reclaim::{Guard, Published, pin};
+use crate::reclaim::{Guard, RcuCell, pin};
 
 /// Maximum size in bytes of a cached record. Larger records fill whole pages, so the page cache
 /// holds them just as efficiently.
@@ -78,7 +78,7 @@ fn no_entries(capacity: u64) -> Entries {
 pub struct RecordCache {
     /// The underlying cache. It is replaced entirely to free memory, because its tables never
     /// shrink.
-    entries: Published<Entries>,
+    entries: RcuCell<Entries>,
     insertions: AtomicU32,
     /// The effective [`SAME_REQUEST`] threshold, which is lower in a small cache because entries
     /// would not survive that long.
@@ -95,7 +95,7 @@ impl RecordCache {
     /// Creates a cache of `capacity` bytes. Memory is only allocated as the cache fills.
     pub fn new(capacity: u64) -> RecordCache {
         RecordCache {
-            entries: Published::new(no_entries(capacity)),
+            entries: RcuCell::new(no_entries(capacity)),
             insertions: AtomicU32::new(0),
             same_request: (capacity / USUAL_WEIGHT / 64).min(SAME_REQUEST.into()) as u32,
         }

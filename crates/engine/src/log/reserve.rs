@@ -53,12 +53,12 @@ const MAX_FOR_REMOVES: u64 = 192 << 20;
 const MAX_FOR_UPDATES: u64 = 64 << 20;
 /// Tombstones count as reclaimable garbage only where they exceed `1 / TOLERATED_TOMBSTONES` of the
 /// log, because dropping them may require rewriting every segment.
-pub const TOLERATED_TOMBSTONES: u64 = 256;
+pub const TOMBSTONE_TOLERANCE_DIVISOR: u64 = 256;
 /// Maximum free space at which the disk counts as nearly full, in bytes.
 const MAX_MARGIN: u64 = 1 << 30;
 /// Maximum size of the reserve file in bytes.
 const CAPACITY: u64 = 1 << 30;
-/// How long a [request for disk space](DiskReserve::request) stays in effect. Without a limit,
+/// How long a [request for disk space](DiskReserve::request_space) stays in effect. Without a limit,
 /// garbage that compaction cannot reclaim would block all writers indefinitely. The limit is short
 /// enough that the server's watchdog does not report a waiting thread as stalled.
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
@@ -104,7 +104,7 @@ pub enum SpaceClaim {
 
 /// The number of reserved bytes for each purpose, which scales with the size of the log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct ReserveShares {
+pub struct ReserveQuotas {
     updates: u64,
     removes: u64,
     compaction: u64,
@@ -116,13 +116,13 @@ pub struct ReserveShares {
     garbage: u64,
 }
 
-impl ReserveShares {
+impl ReserveQuotas {
     /// Computes how much disk space to reserve for each purpose. The log is `log` bytes long,
     /// contains `garbage` reclaimable bytes, and consists of `segments` segments of at most
     /// `segment_size` bytes.
-    pub fn of(log: u64, garbage: u64, segments: u64, segment_size: u64) -> ReserveShares {
+    pub fn of(log: u64, garbage: u64, segments: u64, segment_size: u64) -> ReserveQuotas {
         let part = |share: u64| (log / share).max(MIN_SHARE);
-        ReserveShares {
+        ReserveQuotas {
             updates: part(64).min(MAX_FOR_UPDATES),
             removes: part(64).min(MAX_FOR_REMOVES),
             // The space reserved for compaction may be less than one segment, in which case
@@ -185,15 +185,15 @@ impl ReserveShares {
 
 /// A measurement of the disk space that writes can use, whether it is free or reserved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Room {
-    shares: ReserveShares,
+pub struct AvailableSpace {
+    shares: ReserveQuotas,
     spare: u64,
 }
 
-impl Room {
+impl AvailableSpace {
     /// Returns a value that represents unlimited disk space.
-    pub fn unlimited() -> Room {
-        Room { shares: ReserveShares::default(), spare: u64::MAX }
+    pub fn unlimited() -> AvailableSpace {
+        AvailableSpace { shares: ReserveQuotas::default(), spare: u64::MAX }
     }
 
     /// Returns how many bytes the given kind of write can use without waiting for compaction.
@@ -204,15 +204,15 @@ impl Room {
     /// Estimates how many bytes the given kind of write can use once all garbage has been
     /// reclaimed. The reserve is counted at its full size, because compaction only borrows from it
     /// temporarily.
-    pub fn after_compaction(&self, claim: SpaceClaim) -> u64 {
+    pub fn available_after_compaction(&self, claim: SpaceClaim) -> u64 {
         let spare = self.spare.saturating_add(self.shares.garbage).max(self.shares.total());
-        ReserveShares { garbage: 0, ..self.shares }.room(claim, spare)
+        ReserveQuotas { garbage: 0, ..self.shares }.room(claim, spare)
     }
 
     /// Returns whether a write of `bytes` does not fit on the disk now, but is expected to fit
     /// after compaction.
     pub(crate) fn needs_compaction(&self, claim: SpaceClaim, bytes: u64) -> bool {
-        self.now(claim) < bytes && bytes <= self.after_compaction(claim)
+        self.now(claim) < bytes && bytes <= self.available_after_compaction(claim)
     }
 }
 
@@ -228,7 +228,7 @@ struct RoomRequest {
 /// The result of the last check of the disk. Its lock is never held during I/O.
 #[derive(Debug, Default)]
 struct LastCheck {
-    room: Option<Room>,
+    room: Option<AvailableSpace>,
     unmet_request: Option<RoomRequest>,
 }
 
@@ -244,7 +244,7 @@ pub enum ReleaseOutcome {
 #[derive(Debug, Default)]
 struct State {
     file: Option<Arc<dyn DiskFile>>,
-    shares: ReserveShares,
+    shares: ReserveQuotas,
     releases_for_compaction: u64,
 }
 
@@ -293,7 +293,7 @@ impl DiskReserve {
     }
 
     /// Updates how many bytes are set aside for each purpose, without resizing the reserve file.
-    pub fn set_shares(&self, shares: ReserveShares) {
+    pub fn set_quotas(&self, shares: ReserveQuotas) {
         self.state().shares = shares;
     }
 
@@ -303,7 +303,7 @@ impl DiskReserve {
     /// # Errors
     /// Returns [`Error::DiskFull`] if the reserve could not be fully restored, and [`Error::Io`] on
     /// other failures.
-    pub fn replenish(&self, now: ReserveShares, soon: ReserveShares) -> Result<()> {
+    pub fn replenish(&self, now: ReserveQuotas, soon: ReserveQuotas) -> Result<()> {
         let mut state = self.state();
         state.shares = now;
         let restored = self.open(&mut state, Missing::Create).and_then(|()| {
@@ -343,7 +343,7 @@ impl DiskReserve {
 
     /// Returns how many bytes are set aside for each purpose, and the total of the free and
     /// reserved bytes.
-    fn measure(&self) -> (ReserveShares, u64) {
+    fn measure(&self) -> (ReserveQuotas, u64) {
         let mut state = self.state();
         let _ = self.open(&mut state, Missing::Leave);
         (state.shares, state.held() + self.free())
@@ -363,7 +363,7 @@ impl DiskReserve {
     }
 
     /// Returns how many bytes compaction is guaranteed, regardless of concurrent writes.
-    pub fn bytes_guaranteed_for_compaction(&self) -> u64 {
+    pub fn guaranteed_compaction_bytes(&self) -> u64 {
         let (shares, spare) = self.measure();
         shares.kept_for_compaction(spare).min(shares.room(SpaceClaim::Compaction, spare))
     }
@@ -419,7 +419,7 @@ impl DiskReserve {
     }
 
     /// Returns whether at least half of the space reserved for removals is left.
-    pub fn has_room_for_removals(&self) -> bool {
+    pub fn has_space_for_removals(&self) -> bool {
         let (shares, spare) = self.measure();
         shares.room(SpaceClaim::Remove, spare) >= shares.removes / 2
     }
@@ -440,7 +440,7 @@ impl DiskReserve {
             () if free < 3 * margin => DiskFullness::Nearly,
             () => DiskFullness::Ample,
         };
-        let room = Room { shares, spare: held.saturating_add(free) };
+        let room = AvailableSpace { shares, spare: held.saturating_add(free) };
         let mut last_check = self.last_check();
         last_check.room = Some(room);
         last_check.unmet_request = last_check.unmet_request.filter(|request| {
@@ -465,13 +465,13 @@ impl DiskReserve {
 
     /// Returns the disk space available for writes. While space is ample, this reuses the last
     /// measurement, which is refreshed whenever a segment grows.
-    pub fn recent_room(&self) -> Room {
+    pub fn cached_available_space(&self) -> AvailableSpace {
         let room = self.last_check().room.filter(|_| self.is_ample.load(Ordering::Acquire));
-        room.unwrap_or_else(|| self.current_room())
+        room.unwrap_or_else(|| self.measure_available_space())
     }
 
     /// Measures the disk space that is currently available for writes.
-    pub fn current_room(&self) -> Room {
+    pub fn measure_available_space(&self) -> AvailableSpace {
         self.refresh_fullness();
         self.last_check().room.expect("the disk has just been checked")
     }
@@ -479,7 +479,7 @@ impl DiskReserve {
     /// Makes [`fullness`](DiskReserve::fullness) return [`DiskFullness::Backlogged`] until a write
     /// of `bytes` fits, so that compaction runs and other writers wait. This replaces any earlier
     /// request, and has no effect if compaction cannot make enough room.
-    pub fn request(&self, claim: SpaceClaim, bytes: u64) {
+    pub fn request_space(&self, claim: SpaceClaim, bytes: u64) {
         let until = self.disk.monotonic() + REQUEST_TIMEOUT;
         self.last_check().unmet_request = Some(RoomRequest { claim, bytes, until });
         self.refresh_fullness();
@@ -521,7 +521,7 @@ mod tests {
     fn removes_of_any_size_never_lower_the_space_that_is_kept_for_compaction() {
         let mut random = fastrand::Rng::with_seed(1);
         for _ in 0..1000 {
-            let mut shares = ReserveShares::of(random.u64(..4 << 30), 0, 10, 64 << 20);
+            let mut shares = ReserveQuotas::of(random.u64(..4 << 30), 0, 10, 64 << 20);
             // Start with a random amount of space, because the disk may never have had room for the
             // full reserve.
             let mut spare = random.u64(shares.manifest..=shares.total());

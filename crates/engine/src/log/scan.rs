@@ -52,7 +52,7 @@ pub struct Scanner<'a> {
     end: u64,
     window: Vec<u8>,
     window_start: u64,
-    /// The end of the range set by `seek_part`, beyond which the scanner does not read ahead.
+    /// The end of the range set by `seek_to_range`, beyond which the scanner does not read ahead.
     part_end: u64,
     proven: u64,
     /// The sequence numbers that a record following invalid data can plausibly have, if known.
@@ -94,7 +94,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Makes the scanner treat unreadable pages as invalid data instead of failing.
-    pub fn skip_unreadable(&mut self) {
+    pub fn skip_unreadable_pages(&mut self) {
         self.on_unreadable = OnUnreadable::Skip(None);
     }
 
@@ -105,7 +105,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Takes the error for the most recently skipped unreadable range, if any.
-    pub fn take_unreadable(&mut self) -> Option<Error> {
+    pub fn take_read_error(&mut self) -> Option<Error> {
         match &mut self.on_unreadable {
             OnUnreadable::Skip(error) => error.take(),
             OnUnreadable::Fail => None,
@@ -133,7 +133,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Returns the highest offset that the records read so far prove to have been synced.
-    pub fn proven_synced_offset(&self) -> u64 {
+    pub fn known_synced_offset(&self) -> u64 {
         self.proven
     }
 
@@ -142,7 +142,7 @@ impl<'a> Scanner<'a> {
     }
 
     /// Seeks to the start of `part`, and limits read-ahead to its end.
-    pub fn seek_part(&mut self, part: Range<u64>) {
+    pub fn seek_to_range(&mut self, part: Range<u64>) {
         (self.offset, self.part_end) = (part.start, part.end);
     }
 
@@ -171,7 +171,7 @@ impl<'a> Scanner<'a> {
             header.view(&self.window[(offset - self.window_start) as usize..][..length as usize]);
         let dictionary = || self.segment.dictionary.get().map(|it| &**it);
         let record = match self.decompresses {
-            false => stored.without_decompression(),
+            false => stored.into_raw_record(),
             true => match stored.decompress(&header, dictionary, &mut self.value) {
                 Ok(record) => record,
                 Err(why) => return Ok(ScannerStep::Bad(why)),
@@ -301,7 +301,7 @@ impl<'a> Scanner<'a> {
             return Ok(bytes);
         }
         let read = self.file.read_copy(offset, length);
-        read.map_err(|error| self.segment.read_error(offset, error))
+        read.map_err(|error| self.segment.map_read_error(offset, error))
     }
 
     /// Rereads a partly unreadable range page by page, substituting zeros for bad pages. Returns

@@ -104,7 +104,7 @@ impl Listing {
         let file = segment.file();
         let until = self.end.saturating_add(bytes);
         let mut scanner = Scanner::new(segment, &*file, self.end, end);
-        scanner.skip_unreadable();
+        scanner.skip_unreadable_pages();
         scanner.skip_decompression();
         while self.end < until {
             let section = match scanner.step()? {
@@ -219,6 +219,6 @@ pub fn ranges_to_scan(
 pub fn delete(segments: &Segments, segment: &Segment) {
     if segments.section_of.get().is_some() {
         *lock(segment) = State::Paused(Duration::MAX);
-        let _ = segments.disk.remove(&segments.names.section_index(segment.id));
+        let _ = segments.disk.remove(&segments.names.section_index_path(segment.id));
     }
 }

@@ -36,7 +36,7 @@ use crate::ids::{Location, SegmentId, SegmentSlot, Sequence};
 use crate::log::memory_budget::MemoryBudget;
 use crate::log::sections::SectionIndex;
 use crate::manifest::{SegmentEntry, SegmentRole, SegmentState};
-use crate::reclaim::{Published, pin};
+use crate::reclaim::{RcuCell, pin};
 use crate::record::ChecksumSalt;
 
 #[derive(Debug)]
@@ -62,7 +62,7 @@ pub struct Segment {
     pub dictionary: OnceLock<Arc<Dictionary>>,
     /// Whether a sample has shown that compression would save too little.
     pub is_incompressible: AtomicBool,
-    file: Published<Arc<dyn DiskFile>>,
+    file: RcuCell<Arc<dyn DiskFile>>,
     /// The memory budget and caches, which all segments of the store share.
     memory: Arc<MemoryBudget>,
     /// Held during a sync while the segment is open.
@@ -85,7 +85,7 @@ pub struct Segment {
     /// must stay in place while a record that refers to it is not yet indexed, or may be read again
     /// by a replicated log.
     held_values: AtomicU64,
-    /// Total number of calls to `hold_value` on this segment since the store was opened.
+    /// Total number of calls to `acquire_value_hold` on this segment since the store was opened.
     holds: AtomicU64,
     /// Number of values currently borrowed from the mapping. See [`pinned`](crate::log::pinned).
     pins: AtomicU64,
@@ -140,7 +140,7 @@ impl Segment {
 
             dictionary: OnceLock::new(),
             is_incompressible: AtomicBool::new(false),
-            file: Published::new(file),
+            file: RcuCell::new(file),
             memory: Arc::clone(memory),
             syncing: Mutex::default(),
             end: AtomicU64::new(entry.synced),
@@ -184,13 +184,13 @@ impl Segment {
     pub fn sync(&self, fence: &WriteFence) -> Result<()> {
         let _alone = self.syncing.lock().unwrap_or_else(|poisoned| {
             let cause = "a thread panicked while it synced".to_owned();
-            fence.raise_after_failed_sync(&Error::OutcomeUnknown { cause });
+            fence.reject_writes_and_syncs(&Error::OutcomeUnknown { cause });
             poisoned.into_inner()
         });
-        fence.check_syncs()?;
+        fence.check_syncs_allowed()?;
         self.file().sync().map_err(|error| {
             let error = Error::io("sync", &self.path, error);
-            fence.raise_after_failed_sync(&error);
+            fence.reject_writes_and_syncs(&error);
             error
         })
     }
@@ -279,22 +279,22 @@ impl Segment {
     }
 
     /// Prevents compaction from moving the segment's values until
-    /// [`release_value`](Segment::release_value) is called. The caller must hold the index writer
+    /// [`release_value_hold`](Segment::release_value_hold) is called. The caller must hold the index writer
     /// lock and have found the value's record in the index.
-    pub fn hold_value(&self) {
+    pub fn acquire_value_hold(&self) {
         self.held_values.fetch_add(1, Ordering::SeqCst);
         self.holds.fetch_add(1, Ordering::SeqCst);
     }
 
-    /// Undoes one [`hold_value`](Segment::hold_value).
-    pub fn release_value(&self) {
+    /// Undoes one [`acquire_value_hold`](Segment::acquire_value_hold).
+    pub fn release_value_hold(&self) {
         let before = self.held_values.fetch_sub(1, Ordering::SeqCst);
         assert!(before > 0, "a value is released once");
     }
 
-    /// Returns how many times `hold_value` has been called since the store was opened. While the
+    /// Returns how many times `acquire_value_hold` has been called since the store was opened. While the
     /// count is unchanged, no new record refers to a value in this segment.
-    pub fn total_holds(&self) -> u64 {
+    pub fn total_value_holds(&self) -> u64 {
         self.holds.load(Ordering::SeqCst)
     }
 
@@ -317,12 +317,12 @@ impl Segment {
     }
 
     /// Returns whether the segment may contain `Deadline` records.
-    pub fn has_deadlines(&self) -> bool {
+    pub fn has_deadline_records(&self) -> bool {
         self.has_deadlines.load(Ordering::Acquire)
     }
 
     /// Records that the segment may contain `Deadline` records.
-    pub fn mark_has_deadlines(&self) {
+    pub fn set_has_deadline_records(&self) {
         self.has_deadlines.store(true, Ordering::Release);
     }
 
@@ -382,7 +382,7 @@ impl Segment {
             tombstones: self.tombstones.load(Ordering::Relaxed),
             newest_tombstone: Sequence(self.newest_tombstone.load(Ordering::Relaxed)),
             expiring: self.expiring.load(Ordering::Relaxed),
-            has_deadlines: self.has_deadlines(),
+            has_deadlines: self.has_deadline_records(),
             is_referenced: self.is_referenced(),
         }
     }
@@ -392,46 +392,46 @@ impl Segment {
     /// [`Segments::mark_referenced`](crate::log::Segments::mark_referenced).
     pub fn add_usage(&self, usage: &SegmentUsage) {
         self.has_deadlines.fetch_or(usage.has_deadlines, Ordering::AcqRel);
-        self.add_stale(usage.stale);
+        self.add_stale_bytes(usage.stale);
         self.add_tombstone(usage.tombstones, usage.newest_tombstone);
-        self.add_expiring(usage.expiring);
+        self.add_expiring_records(usage.expiring);
     }
 
     /// Counts `bytes` as stale.
-    pub fn add_stale(&self, bytes: u64) {
+    pub fn add_stale_bytes(&self, bytes: u64) {
         self.stale.fetch_add(bytes, Ordering::Relaxed);
     }
 
     /// Records that `bytes` of this segment's records have been copied elsewhere.
-    pub fn add_copied(&self, bytes: u64) {
+    pub fn add_copied_bytes(&self, bytes: u64) {
         self.copied.fetch_add(bytes, Ordering::Relaxed);
     }
 
     /// Returns the bytes that hold no live data: stale records, tombstones, and records that have
     /// been copied elsewhere.
     pub fn outdated_bytes(&self) -> u64 {
-        let SegmentUsage { stale, tombstones, .. } = self.usage_with_copied_as_stale();
+        let SegmentUsage { stale, tombstones, .. } = self.effective_usage();
         stale + tombstones
     }
 
     /// Returns the [`usage`](Segment::usage), counting records that have been copied elsewhere as
     /// stale.
-    pub fn usage_with_copied_as_stale(&self) -> SegmentUsage {
+    pub fn effective_usage(&self) -> SegmentUsage {
         let usage = self.usage();
         SegmentUsage { stale: usage.stale + self.copied_bytes(&usage), ..usage }
     }
 
     /// Marks records that have been copied elsewhere as stale. The caller must hold the maintenance
     /// lock.
-    pub fn count_copied_as_stale(&self) {
-        self.add_stale(self.copied_bytes(&self.usage()));
+    pub fn mark_copied_bytes_stale(&self) {
+        self.add_stale_bytes(self.copied_bytes(&self.usage()));
         self.copied.store(0, Ordering::Relaxed);
     }
 
     /// Returns the bytes of records that have been copied elsewhere but are not counted as stale in
     /// `usage`.
     pub fn copied_bytes(&self, usage: &SegmentUsage) -> u64 {
-        let others = self.records_length().saturating_sub(usage.stale + usage.tombstones);
+        let others = self.total_record_bytes().saturating_sub(usage.stale + usage.tombstones);
         self.copied.load(Ordering::Relaxed).min(others)
     }
 
@@ -442,12 +442,12 @@ impl Segment {
     }
 
     /// Adds `records` to the count of records that have an expiry time.
-    pub fn add_expiring(&self, records: u64) {
+    pub fn add_expiring_records(&self, records: u64) {
         self.expiring.fetch_add(records, Ordering::Relaxed);
     }
 
     /// Remembers the synced offset that the on-disk manifest now contains.
-    pub fn set_manifest_synced(&self, synced: u64) {
+    pub fn set_manifest_synced_offset(&self, synced: u64) {
         self.recorded.store(synced, Ordering::Relaxed);
     }
 
@@ -457,7 +457,7 @@ impl Segment {
     }
 
     /// Returns the total length of the segment's records in bytes.
-    pub fn records_length(&self) -> u64 {
+    pub fn total_record_bytes(&self) -> u64 {
         self.end() - HEADER_LENGTH
     }
 

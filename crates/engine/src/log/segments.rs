@@ -33,7 +33,7 @@ use crate::log::segment::Segment;
 use crate::manifest::{Manifest, SegmentEntry, SegmentState};
 use crate::names::StorePaths;
 use crate::options::{Options, StoreAccess};
-use crate::reclaim::{Guard, Published, defer, pin, wait_for_slow_readers};
+use crate::reclaim::{Guard, RcuCell, defer, pin, wait_for_slow_readers};
 use crate::record::{ChecksumSalt, ValuePointer};
 use crate::snapshots::Snapshots;
 
@@ -50,7 +50,7 @@ pub struct ValueHoldGuard {
 
 impl Drop for ValueHoldGuard {
     fn drop(&mut self) {
-        self.segment.release_value();
+        self.segment.release_value_hold();
     }
 }
 
@@ -76,7 +76,7 @@ pub struct Segments {
     size_limit: AtomicU64,
     table: Arc<SegmentSlotTable>,
     /// The segments that `Deadline` records may refer to, published for lock-free reads.
-    referenced: Published<BTreeMap<SegmentId, SegmentSlot>>,
+    referenced: RcuCell<BTreeMap<SegmentId, SegmentSlot>>,
     /// The master copy of `referenced`, which writers modify and then publish.
     referenced_slots: Mutex<BTreeMap<SegmentId, SegmentSlot>>,
     free: Arc<Mutex<FreeSlots>>,
@@ -110,7 +110,7 @@ impl Segments {
             store: manifest.store,
             hash_seed: HashSeed(manifest.hash_seed),
             table: Arc::new(SegmentSlotTable::new()),
-            referenced: Published::empty(),
+            referenced: RcuCell::empty(),
             referenced_slots: Mutex::default(),
             free: Arc::new(Mutex::new(FreeSlots {
                 left: Vec::new(),
@@ -136,7 +136,7 @@ impl Segments {
 
     /// Returns a counter that increases whenever segments are removed. While it is unchanged, all
     /// known locations remain valid, and a pinned thread may keep using them until it unpins.
-    pub fn retirement_count(&self) -> u64 {
+    pub fn segment_removal_count(&self) -> u64 {
         self.retirements.load(Ordering::Acquire)
     }
 
@@ -184,8 +184,12 @@ impl Segments {
 
     /// Prevents compaction from moving a value until the guard is dropped. The caller must hold the
     /// index writer lock and have found the value's record in the index.
-    pub fn hold_value(&self, segment: &Arc<Segment>, place: ValuePointer) -> ValueHoldGuard {
-        segment.hold_value();
+    pub fn acquire_value_hold(
+        &self,
+        segment: &Arc<Segment>,
+        place: ValuePointer,
+    ) -> ValueHoldGuard {
+        segment.acquire_value_hold();
         self.mark_referenced(segment);
         ValueHoldGuard { segment: Arc::clone(segment), place }
     }
@@ -198,8 +202,9 @@ impl Segments {
     /// Compares the size of the log with the memory budget, and resizes the record cache
     /// accordingly.
     pub fn check_memory_budget(&self) {
-        self.memory
-            .update_for_log_size(self.all().iter().map(|segment| segment.records_length()).sum());
+        self.memory.update_for_log_size(
+            self.all().iter().map(|segment| segment.total_record_bytes()).sum(),
+        );
     }
 
     /// Sets the sequence number of the next write.
@@ -259,7 +264,7 @@ impl Segments {
     }
 
     fn take_slot(&self) -> Result<SegmentSlot> {
-        self.release_retired();
+        self.release_retired_segments();
         let slot = self.free.lock().expect("no panic while held").take();
         slot.ok_or_else(|| Error::DiskFull { path: self.names.folder().to_owned() })
     }
@@ -298,7 +303,7 @@ impl Segments {
     /// after all earlier readers have finished.
     pub fn may_truncate(&self, segment: &Segment) -> bool {
         !segment.is_pinned()
-            && !self.snapshots.any_active()
+            && !self.snapshots.has_active_snapshots()
             && self.disk.links(&segment.path).ok() == Some(1)
     }
 
@@ -341,7 +346,7 @@ impl Segments {
             for victim in victims {
                 registry.by_id.remove(&victim.id);
             }
-            if let Err(error) = self.save_or_fence(&registry) {
+            if let Err(error) = self.save_or_reject_writes(&registry) {
                 registry.by_id.extend(victims.iter().map(|v| (v.id, Arc::clone(v))));
                 return Err(error);
             }
@@ -351,14 +356,14 @@ impl Segments {
                 self.delete(victim);
             }
         }
-        self.delete_unneeded();
+        self.delete_retired_segment_files();
         Ok(())
     }
 
     /// Deletes the files of removed segments that no snapshot needs any more, and invalidates
     /// snapshots that exceed a limit.
-    pub fn delete_unneeded(&self) {
-        let unneeded = self.snapshots.take_unneeded(self.disk.monotonic());
+    pub fn delete_retired_segment_files(&self) {
+        let unneeded = self.snapshots.take_releasable_segments(self.disk.monotonic());
         unneeded.iter().for_each(|segment| self.delete(segment));
     }
 
@@ -375,7 +380,7 @@ impl Segments {
     }
 
     /// Frees removed segments that no reader can reach, and the disk space of their files.
-    pub fn release_retired(&self) {
+    pub fn release_retired_segments(&self) {
         let left = std::mem::take(&mut self.free.lock().expect("no panic while held").left);
         for slot in left {
             self.change_referenced(|slots| slots.retain(|_, referenced| *referenced != slot));

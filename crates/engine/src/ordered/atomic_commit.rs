@@ -21,12 +21,12 @@ use crate::reclaim::pin;
 
 /// The previous root of the tree, which readers keep using until a commit across several indexes
 /// becomes visible.
-pub struct HeldRoot {
+pub struct PreCommitRoot {
     gate: VisibilityGate,
     root: Root,
 }
 
-impl HeldRoot {
+impl PreCommitRoot {
     /// Returns the previous root of the tree while the commit is still hidden from readers, or
     /// `None` once it is visible.
     pub fn root(&self) -> Option<Root> {
@@ -36,21 +36,21 @@ impl HeldRoot {
 
 /// A committed batch that stays hidden from readers until its `VisibilityGate` is opened. It must
 /// not be dropped before then.
-pub struct GatedBatch<'t>(Batch<'t>);
+pub struct HiddenCommitGuard<'t>(Batch<'t>);
 
 impl<'t> Batch<'t> {
     /// Publishes the changes, but hides them from readers until `gate` opens.
-    pub fn commit_gated(mut self, gate: &VisibilityGate) -> GatedBatch<'t> {
-        let held = HeldRoot { gate: gate.clone(), root: self.writer.published.0 };
+    pub fn commit_with_visibility_gate(mut self, gate: &VisibilityGate) -> HiddenCommitGuard<'t> {
+        let held = PreCommitRoot { gate: gate.clone(), root: self.writer.published.0 };
         self.tree.held.replace(Some(held), &pin());
         self.publish();
-        GatedBatch(self)
+        HiddenCommitGuard(self)
     }
 }
 
-impl Drop for GatedBatch<'_> {
+impl Drop for HiddenCommitGuard<'_> {
     fn drop(&mut self) {
-        self.0.tree.held.withdraw(&pin());
+        self.0.tree.held.clear(&pin());
         // Skip reclamation if the batch was empty, because its version was never published.
         if self.0.writer.root == self.0.writer.published.0 {
             self.0.free_replaced();

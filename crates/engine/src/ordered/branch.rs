@@ -26,11 +26,11 @@ impl Keys {
     }
 
     pub fn push(&mut self, key: &[u8]) {
-        self.push_parts(key, &[], &[]);
+        self.push_concatenated(key, &[], &[]);
     }
 
     /// Appends the concatenation of `start`, `middle` and `end` as a single key.
-    pub fn push_parts(&mut self, start: &[u8], middle: &[u8], end: &[u8]) {
+    pub fn push_concatenated(&mut self, start: &[u8], middle: &[u8], end: &[u8]) {
         self.bytes.extend_from_slice(start);
         self.bytes.extend_from_slice(middle);
         self.bytes.extend_from_slice(end);

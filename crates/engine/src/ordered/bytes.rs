@@ -11,7 +11,7 @@ use super::sync::Ordering::Relaxed;
 /// Returns the eight bytes of `key` starting at offset `at` as a big-endian word, padded with
 /// zeros.
 #[inline]
-pub fn key_word(key: &[u8], at: usize) -> u64 {
+pub fn key_word_at(key: &[u8], at: usize) -> u64 {
     match key.get(at..).and_then(<[u8]>::first_chunk) {
         Some(bytes) => u64::from_be_bytes(*bytes),
         None => short_word(key, at),
@@ -38,7 +38,7 @@ pub fn words(length: usize) -> usize {
 /// Packs `bytes` into the leading words of `to`.
 pub fn store(to: &[AtomicU64], bytes: &[u8]) {
     for (at, to) in to[..words(bytes.len())].iter().enumerate() {
-        to.store(key_word(bytes, 8 * at), Relaxed);
+        to.store(key_word_at(bytes, 8 * at), Relaxed);
     }
 }
 
@@ -56,7 +56,7 @@ pub fn compare_prefix(key: &[u8], stored: &[AtomicU64], length: usize) -> Orderi
         let stored = stored.load(Relaxed);
         let rest = length - at;
         let mask = if rest < 8 { !(u64::MAX >> (8 * rest)) } else { u64::MAX };
-        let key = key_word(key, at) & mask;
+        let key = key_word_at(key, at) & mask;
         if key != stored {
             return key.cmp(&stored);
         }

@@ -64,7 +64,7 @@ impl TreeCapacity {
 
     /// Returns the number of keys that new writes may still add, which excludes the reserve.
     #[inline]
-    pub fn available_for_writes(&self) -> u64 {
+    pub fn remaining_key_capacity(&self) -> u64 {
         self.left.load(Ordering::Relaxed).saturating_sub(self.limits.reserve())
     }
 

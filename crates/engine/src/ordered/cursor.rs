@@ -111,7 +111,7 @@ impl<'a> Cursor<'a> {
 
     /// Moves to the next leaf (`step` = 1) or the previous leaf (`step` = -1). Returns `false` if
     /// there is none.
-    pub(super) fn step_leaf(&mut self, step: isize) -> bool {
+    pub(super) fn move_to_adjacent_leaf(&mut self, step: isize) -> bool {
         let mut up = self.path.len();
         let mut child: Child = loop {
             let Some(parent) = up.checked_sub(1) else { return false };
@@ -134,9 +134,9 @@ impl<'a> Cursor<'a> {
 
     /// Advances both cursors to the end of the current leaf if they are at the same position in the
     /// same leaf. Returns the number of entries skipped.
-    pub(super) fn skip_shared(&mut self, other: &mut Cursor<'_>) -> usize {
+    pub(super) fn skip_shared_leaf(&mut self, other: &mut Cursor<'_>) -> usize {
         let (Some(leaf), Some(others)) = (&self.leaf, &other.leaf) else { return 0 };
-        if self.at != other.at || !leaf.is_same(others) {
+        if self.at != other.at || !leaf.ptr_eq(others) {
             return 0;
         }
         let skipped = leaf.len() - self.at;
@@ -148,7 +148,7 @@ impl<'a> Cursor<'a> {
     pub fn previous(&mut self) -> Option<Location> {
         let mut leaf = self.leaf?;
         if self.at == 0 {
-            if !self.step_leaf(-1) {
+            if !self.move_to_adjacent_leaf(-1) {
                 return None;
             }
             leaf = self.leaf?;
@@ -160,14 +160,14 @@ impl<'a> Cursor<'a> {
 
     #[cfg(feature = "server")]
     #[inline]
-    pub fn next_with_head(&mut self) -> Option<(Location, super::EntryHead)> {
-        Some((self.next()?, self.leaf?.head(self.at - 1)))
+    pub fn next_with_key_prefix(&mut self) -> Option<(Location, super::InlineKeyPrefix)> {
+        Some((self.next()?, self.leaf?.inline_key_prefix(self.at - 1)))
     }
 
     #[cfg(feature = "server")]
     #[inline]
-    pub fn previous_with_head(&mut self) -> Option<(Location, super::EntryHead)> {
-        Some((self.previous()?, self.leaf?.head(self.at)))
+    pub fn previous_with_key_prefix(&mut self) -> Option<(Location, super::InlineKeyPrefix)> {
+        Some((self.previous()?, self.leaf?.inline_key_prefix(self.at)))
     }
 
     /// Returns the number of entries in the current leaf between the cursor and `cut`. The result
@@ -191,7 +191,7 @@ impl Iterator for Cursor<'_> {
     fn next(&mut self) -> Option<Location> {
         let mut leaf = self.leaf?;
         if self.at == leaf.len() {
-            if !self.step_leaf(1) {
+            if !self.move_to_adjacent_leaf(1) {
                 return None;
             }
             leaf = self.leaf?;

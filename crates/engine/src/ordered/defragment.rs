@@ -75,7 +75,7 @@ impl Tree {
     pub fn defragment(&self, budget: usize, tolerated: u64) -> bool {
         // A snapshot would retain the original nodes, so moving them would only increase memory
         // usage.
-        if self.snapshots.any_live() {
+        if self.snapshots.has_live_snapshots() {
             return false;
         }
         let mut batch = self.batch();
@@ -100,7 +100,7 @@ impl Writer {
             return false;
         }
         let DefragmentationState { next, walked, .. } = self.gathering;
-        if next == 0 && walked.is_some_and(|last| self.garbage.has_pending_up_to(last)) {
+        if next == 0 && walked.is_some_and(|last| self.garbage.has_garbage_up_to(last)) {
             return true;
         }
         let mut walk = Walk { from: next, at: 0, budget };
@@ -168,7 +168,7 @@ impl Writer {
             }
             let moved = self.move_nodes(child, below, walk);
             if moved != child {
-                node = self.make_inner_writable(node, height);
+                node = self.make_inner_node_writable(node, height);
                 InnerNode::load(self.arena.memory(), node, height).set_child(at, moved);
             }
         }

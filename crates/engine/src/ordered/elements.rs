@@ -2,39 +2,44 @@
 //! differ from entry ranks.
 
 use super::cursor::SeekPosition;
-use super::head::EntryHead;
+use super::head::InlineKeyPrefix;
 use super::inner::InnerNode;
 use super::leaf::{Leaf, LeafPosition};
 use super::view::TreeView;
 use super::{KeySource, Location};
 
-/// The result of a lookup: the record's location and the entry's `EntryHead`.
-type FoundEntry = (Location, EntryHead);
+/// The result of a lookup: the record's location and the entry's `InlineKeyPrefix`.
+type FoundEntry = (Location, InlineKeyPrefix);
 
 impl TreeView<'_> {
     /// Returns the entry with the greatest key less than or equal to `key`, and whether it is an
     /// exact match.
     #[inline]
-    pub fn floor<R: KeySource>(
+    pub fn floor_entry<R: KeySource>(
         &self,
         key: &[u8],
         records: &R,
     ) -> Result<Option<(FoundEntry, bool)>, R::Error> {
-        let Some(leaf) = self.leaf_of(key) else { return Ok(None) };
+        let Some(leaf) = self.leaf_for_key(key) else { return Ok(None) };
         let (at, is_equal) = match leaf.locate(key, records)? {
             LeafPosition::Entry(at) => (at, true),
             LeafPosition::Before | LeafPosition::Gap { at: 0, .. } => {
-                let before = self.seek(SeekPosition::Before(key), records)?.previous_with_head();
+                let before =
+                    self.seek(SeekPosition::Before(key), records)?.previous_with_key_prefix();
                 return Ok(before.map(|found| (found, false)));
             }
             LeafPosition::Gap { at, .. } => (at - 1, false),
             LeafPosition::After => (leaf.len() - 1, false),
         };
-        Ok(Some(((leaf.location(at), leaf.head(at)), is_equal)))
+        Ok(Some(((leaf.location(at), leaf.inline_key_prefix(at)), is_equal)))
     }
 
     /// Returns the total number of elements in the records whose keys are less than `key`.
-    pub fn elements_before<R: KeySource>(&self, key: &[u8], records: &R) -> Result<u64, R::Error> {
+    pub fn count_elements_before<R: KeySource>(
+        &self,
+        key: &[u8],
+        records: &R,
+    ) -> Result<u64, R::Error> {
         let Some(mut node) = self.root.top else { return Ok(0) };
         let mut before = 0;
         for height in (1..=self.root.height).rev() {
@@ -45,7 +50,7 @@ impl TreeView<'_> {
         }
         let leaf = Leaf::load(self.memory, node);
         let entries = 0..leaf.count_before(SeekPosition::Before(key), records)?;
-        Ok(before + entries.map(|at| leaf.head(at).element_count()).sum::<u64>())
+        Ok(before + entries.map(|at| leaf.inline_key_prefix(at).element_count()).sum::<u64>())
     }
 
     /// Returns the entry that contains the element with the given `rank`, and the element's index
@@ -59,7 +64,8 @@ impl TreeView<'_> {
             node = children.find(|child| contains(child.elements))?;
         }
         let leaf = Leaf::load(self.memory, node);
-        let at = (0..leaf.len()).find(|at| contains(leaf.head(*at).element_count()))?;
-        Some(((leaf.location(at), leaf.head(at)), rank as usize))
+        let at =
+            (0..leaf.len()).find(|at| contains(leaf.inline_key_prefix(*at).element_count()))?;
+        Some(((leaf.location(at), leaf.inline_key_prefix(at)), rank as usize))
     }
 }

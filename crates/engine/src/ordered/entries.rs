@@ -16,12 +16,12 @@
 //! ```
 
 use super::KeySource;
-use super::bytes::{self, common_prefix_len, key_word};
-use super::head::{EntryHead, HEAD_WORDS, RecordContent, Target};
+use super::bytes::{self, common_prefix_len, key_word_at};
+use super::head::{HEAD_WORDS, InlineKeyPrefix, RecordContent, Target};
 use super::header::{NodeHeader, Version, WITH_HEADS};
 use super::leaf::{
-    CAPACITY, CAPACITY_WITH_HEADS, Leaf, MAX_PREFIX_LEN, TAG_BYTES, entries_start, key_tag_at,
-    location_of, tag_of,
+    CAPACITY, CAPACITY_WITH_HEADS, Leaf, MAX_PREFIX_LEN, TAG_BYTES, entry_location, entry_tag,
+    first_entry_offset, key_tag_at,
 };
 use super::sync::AtomicU64;
 use super::sync::Ordering::Relaxed;
@@ -29,7 +29,7 @@ use crate::ids::Location;
 
 /// When this many entries share a tag (the three key bytes after the leaf's prefix), they are moved
 /// to their own leaf, where a longer prefix can distinguish them.
-pub const MANY_TIES: usize = 16;
+pub const TAG_COLLISION_SPLIT_THRESHOLD: usize = 16;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LeafEntries {
@@ -37,14 +37,18 @@ pub struct LeafEntries {
     pub words: Vec<u64>,
     /// The leading key bytes and element count of each entry, or empty if the leaf does not store
     /// them.
-    pub heads: Vec<EntryHead>,
+    pub heads: Vec<InlineKeyPrefix>,
 }
 
 impl LeafEntries {
     pub fn of(leaf: Leaf<'_>) -> LeafEntries {
         let mut words = Vec::with_capacity(CAPACITY + 1);
         words.extend(leaf.entries());
-        LeafEntries { prefix: leaf.prefix().collect(), words, heads: leaf.heads().collect() }
+        LeafEntries {
+            prefix: leaf.prefix().collect(),
+            words,
+            heads: leaf.inline_key_prefixes().collect(),
+        }
     }
 
     /// Creates a leaf with a single entry, using as much of `key` as possible for the prefix.
@@ -62,8 +66,8 @@ impl LeafEntries {
     /// Inserts `key` at index `at`. The key must start with the leaf's prefix.
     pub fn insert(&mut self, at: usize, key: &[u8], Target { location, content }: Target) {
         if content != RecordContent::Plain || !self.heads.is_empty() {
-            self.heads.resize(self.len(), EntryHead::UNKNOWN);
-            self.heads.insert(at, EntryHead::new(key, content));
+            self.heads.resize(self.len(), InlineKeyPrefix::UNKNOWN);
+            self.heads.insert(at, InlineKeyPrefix::new(key, content));
         }
         self.words.insert(at, key_tag_at(key, self.prefix.len()) | location.bits());
     }
@@ -87,7 +91,7 @@ impl LeafEntries {
 
     /// Returns whether two entries can be distinguished only by reading their keys from the log.
     fn is_tie(&self, one: usize, other: usize) -> bool {
-        tag_of(self.words[one]) == tag_of(self.words[other])
+        entry_tag(self.words[one]) == entry_tag(self.words[other])
             && self.heads.get(one).is_none_or(|head| head.compare(self.heads[other]).is_none())
     }
 
@@ -103,13 +107,13 @@ impl LeafEntries {
         let Some(cut) = self.prefix.len().checked_sub(length).filter(|cut| *cut > 0) else {
             return;
         };
-        let removed = key_word(&self.prefix, length);
+        let removed = key_word_at(&self.prefix, length);
         for entry in &mut self.words {
             let tag = match cut < TAG_BYTES {
-                true => removed | tag_of(*entry) >> (8 * cut),
+                true => removed | entry_tag(*entry) >> (8 * cut),
                 false => removed,
             };
-            *entry = tag_of(tag) | location_of(*entry).bits();
+            *entry = entry_tag(tag) | entry_location(*entry).bits();
         }
         self.prefix.truncate(length);
     }
@@ -122,8 +126,9 @@ impl LeafEntries {
 
     /// Returns whether so many entries share a tag that a lookup would have to read several
     /// records.
-    pub fn has_many_equal_tags(&self) -> bool {
-        (MANY_TIES..=self.len()).any(|end| self.is_tie(end - MANY_TIES, end - 1))
+    pub fn has_many_tag_collisions(&self) -> bool {
+        (TAG_COLLISION_SPLIT_THRESHOLD..=self.len())
+            .any(|end| self.is_tie(end - TAG_COLLISION_SPLIT_THRESHOLD, end - 1))
     }
 
     /// Returns whether the leaf's common prefix should be lengthened to tell its keys apart better.
@@ -132,7 +137,7 @@ impl LeafEntries {
     fn is_coarse(&self) -> bool {
         let first = self.words[0];
         let last = self.words[self.len() - 1];
-        let span = (tag_of(last) - tag_of(first)) >> Location::BITS;
+        let span = (entry_tag(last) - entry_tag(first)) >> Location::BITS;
         (self.heads.is_empty() && span < 64 * self.len() as u64) || self.ties() * 8 >= self.len()
     }
 
@@ -147,17 +152,17 @@ impl LeafEntries {
         if !self.is_coarse() {
             return Ok(());
         }
-        let first = location_of(self.words[0]);
-        let last = location_of(self.words[self.len() - 1]);
+        let first = entry_location(self.words[0]);
+        let last = entry_location(self.words[self.len() - 1]);
         let mut prefix = records.with_key(first, <[u8]>::to_vec)?;
         let shared = records.with_key(last, |last| common_prefix_len(&prefix, last))?;
         prefix.truncate(shared.min(MAX_PREFIX_LEN));
         if prefix.len() <= self.prefix.len() {
             return Ok(());
         }
-        records.announce(self.words.iter().map(|entry| location_of(*entry)));
+        records.announce(self.words.iter().map(|entry| entry_location(*entry)));
         let refined = self.words.iter().map(|entry| {
-            let location = location_of(*entry);
+            let location = entry_location(*entry);
             Ok(records.with_key(location, |key| key_tag_at(key, prefix.len()))? | location.bits())
         });
         self.words = refined.collect::<Result<_, _>>()?;
@@ -168,7 +173,7 @@ impl LeafEntries {
     /// Returns the number of leading key bytes needed to distinguish entry `at` from its
     /// predecessor, or `None` if their tags are equal.
     fn difference(&self, at: usize) -> Option<usize> {
-        let different = tag_of(self.words[at - 1]) ^ tag_of(self.words[at]);
+        let different = entry_tag(self.words[at - 1]) ^ entry_tag(self.words[at]);
         (different != 0).then(|| self.prefix.len() + different.leading_zeros() as usize / 8 + 1)
     }
 
@@ -186,8 +191,8 @@ impl LeafEntries {
         if let Some(separator) = self.separator_of_heads(at) {
             return Ok(separator);
         }
-        let before = records.with_key(location_of(self.words[at - 1]), <[u8]>::to_vec)?;
-        records.with_key(location_of(self.words[at]), |key| {
+        let before = records.with_key(entry_location(self.words[at - 1]), <[u8]>::to_vec)?;
+        records.with_key(entry_location(self.words[at]), |key| {
             key[..=common_prefix_len(&before, key)].to_vec()
         })
     }
@@ -219,7 +224,7 @@ impl LeafEntries {
     ///
     /// # Errors
     /// Fails if every split point depends on an unreadable record.
-    pub fn readable_split_point<R: KeySource>(&self, records: &R) -> Result<usize, R::Error> {
+    pub fn find_readable_split_point<R: KeySource>(&self, records: &R) -> Result<usize, R::Error> {
         let middle = self.middle();
         let Err(error) = self.separator(middle, records) else { return Ok(middle) };
         let others = 1..self.len();
@@ -229,7 +234,7 @@ impl LeafEntries {
 
     /// Returns the range of entries around `at` that cannot be distinguished from it without
     /// reading the log.
-    pub fn tied_range(&self, at: usize) -> std::ops::Range<usize> {
+    pub fn ambiguous_entry_range(&self, at: usize) -> std::ops::Range<usize> {
         let is_tie = |other: &usize| self.is_tie(at, *other);
         let before = (0..at).rev().take_while(is_tie).count();
         at - before..at + 1 + (at + 1..self.len()).take_while(is_tie).count()
@@ -248,8 +253,8 @@ impl LeafEntries {
         self.shorten_prefix(shared);
         next.shorten_prefix(shared);
         if !self.heads.is_empty() || !next.heads.is_empty() {
-            self.heads.resize(self.len(), EntryHead::UNKNOWN);
-            next.heads.resize(next.len(), EntryHead::UNKNOWN);
+            self.heads.resize(self.len(), InlineKeyPrefix::UNKNOWN);
+            next.heads.resize(next.len(), InlineKeyPrefix::UNKNOWN);
             self.heads.append(&mut next.heads);
         }
         self.words.append(&mut next.words);
@@ -264,10 +269,10 @@ impl LeafEntries {
         let header = self.header(version);
         header.store(block);
         bytes::store(&block[1..], &self.prefix);
-        for (to, entry) in block[entries_start(header)..].iter().zip(&self.words) {
+        for (to, entry) in block[first_entry_offset(header)..].iter().zip(&self.words) {
             to.store(*entry, Relaxed);
         }
-        let heads = block[entries_start(header) + self.len()..].chunks_exact(HEAD_WORDS);
+        let heads = block[first_entry_offset(header) + self.len()..].chunks_exact(HEAD_WORDS);
         self.heads.iter().zip(heads).for_each(|(head, to)| head.store(to));
     }
 }

@@ -108,7 +108,7 @@ impl Snapshots {
     }
 
     /// Returns whether any snapshot is live.
-    pub fn any_live(&self) -> bool {
+    pub fn has_live_snapshots(&self) -> bool {
         !self.lock().held.is_empty()
     }
 
@@ -197,13 +197,13 @@ impl GarbageQueue {
     }
 
     /// Returns whether any block retired in `version` or earlier is still awaiting reclamation.
-    pub fn has_pending_up_to(&self, version: Version) -> bool {
+    pub fn has_garbage_up_to(&self, version: Version) -> bool {
         self.queue.front().is_some_and(|retired| retired.version <= version)
     }
 
     /// Returns the total size, in allocation units, of the blocks awaiting reclamation.
     #[cfg(test)]
-    pub fn pending_units(&self, arena: &Arena) -> u64 {
+    pub fn garbage_size_in_units(&self, arena: &Arena) -> u64 {
         let snapshots = self.snapshots.lock();
         let kept = snapshots.held.iter().flat_map(|held| &held.kept);
         let all = self.queue.iter().chain(&snapshots.released).chain(kept).copied().collect();
@@ -220,7 +220,7 @@ impl GarbageQueue {
 
     /// Reclaims garbage after `version` has been published, freeing up to a few more blocks than
     /// its batch retired.
-    pub fn after_publish(&mut self, arena: &mut Arena, version: Version) {
+    pub fn collect_after_publish(&mut self, arena: &mut Arena, version: Version) {
         let retired = std::mem::take(&mut self.recent);
         self.since_advance += retired;
         self.collect(arena, version, FREED_AT_LEAST + retired);

@@ -14,10 +14,10 @@
 use std::cmp::Ordering;
 use std::sync::atomic::Ordering::Relaxed;
 
-use super::bytes::key_word;
+use super::bytes::key_word_at;
 use super::sync::AtomicU64;
 use crate::ids::{Location, ValueTag};
-use crate::log::append::Effect;
+use crate::log::append::WriteEffect;
 use crate::record::{Record, RecordKind};
 
 pub const HEAD_WORDS: usize = 3;
@@ -26,7 +26,7 @@ const KEY_BYTES: usize = 22;
 /// The kind of data that a record contains, as indicated by its value tag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecordContent {
-    /// An ordinary value, which counts as one element and does not need an `EntryHead` in its leaf.
+    /// An ordinary value, which counts as one element and does not need an `InlineKeyPrefix` in its leaf.
     Plain,
     Element,
     /// A block with the given number of elements. A malformed block with a count of zero is treated
@@ -46,10 +46,10 @@ impl RecordContent {
 
     /// Classifies the value written by `effect`, which belongs to a record of the given `kind`.
     #[inline]
-    pub fn from_effect(kind: RecordKind, effect: Effect<'_>) -> RecordContent {
+    pub fn from_effect(kind: RecordKind, effect: WriteEffect<'_>) -> RecordContent {
         match effect {
-            Effect::Set { value, tag, .. } => RecordContent::new(kind, tag, value),
-            Effect::Remove => RecordContent::Plain,
+            WriteEffect::Set { value, tag, .. } => RecordContent::new(kind, tag, value),
+            WriteEffect::Remove => RecordContent::Plain,
         }
     }
 
@@ -73,27 +73,27 @@ impl From<Location> for Target {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct EntryHead(pub [u64; HEAD_WORDS]);
+pub struct InlineKeyPrefix(pub [u64; HEAD_WORDS]);
 
-impl EntryHead {
+impl InlineKeyPrefix {
     /// The placeholder for an entry that was inserted before its leaf began storing leading key
     /// bytes and element counts. Such an entry never points to a block of elements.
-    pub const UNKNOWN: EntryHead = EntryHead([0; HEAD_WORDS]);
+    pub const UNKNOWN: InlineKeyPrefix = InlineKeyPrefix([0; HEAD_WORDS]);
 
     #[inline]
-    pub fn new(key: &[u8], content: RecordContent) -> EntryHead {
+    pub fn new(key: &[u8], content: RecordContent) -> InlineKeyPrefix {
         let count = if let RecordContent::Block(count) = content { count.into() } else { 0 };
         let length = key.len().min(KEY_BYTES + 1) as u64 + 1;
-        EntryHead([
-            key_word(key, 0),
-            key_word(key, 8),
-            key_word(key, 16) >> 16 << 16 | length << 8 | count,
+        InlineKeyPrefix([
+            key_word_at(key, 0),
+            key_word_at(key, 8),
+            key_word_at(key, 16) >> 16 << 16 | length << 8 | count,
         ])
     }
 
     #[inline]
-    pub fn load(words: &[AtomicU64; HEAD_WORDS]) -> EntryHead {
-        EntryHead(words.each_ref().map(|word| word.load(Relaxed)))
+    pub fn load(words: &[AtomicU64; HEAD_WORDS]) -> InlineKeyPrefix {
+        InlineKeyPrefix(words.each_ref().map(|word| word.load(Relaxed)))
     }
 
     #[inline]
@@ -132,15 +132,15 @@ impl EntryHead {
 
     /// Compares the stored leading bytes of two keys. Returns `None` if either head is `UNKNOWN`.
     #[inline]
-    pub fn compare_key_prefix(self, other: EntryHead) -> Option<Ordering> {
-        let start = |EntryHead([first, second, third])| (first, second, third >> 8);
+    pub fn compare_key_prefix(self, other: InlineKeyPrefix) -> Option<Ordering> {
+        let start = |InlineKeyPrefix([first, second, third])| (first, second, third >> 8);
         self.length().and(other.length()).map(|_| start(self).cmp(&start(other)))
     }
 
     /// Compares two keys using only their leading bytes that are held in memory. Returns `None` if
     /// the full keys must be read from the log to determine the order.
     #[inline]
-    pub fn compare(self, other: EntryHead) -> Option<Ordering> {
+    pub fn compare(self, other: InlineKeyPrefix) -> Option<Ordering> {
         self.compare_key_prefix(other).filter(|order| order.is_ne() || self.has_whole_key())
     }
 }

@@ -11,7 +11,9 @@
 
 use super::branch::Branch;
 use super::header::{NodeHeader, Version};
-use super::memory::{BlockAddress, Memory, copy, load_into_cpu_cache, prefetch, units_needed};
+use super::memory::{
+    BlockAddress, Memory, copy, load_into_cpu_cache, prefetch, words_to_allocation_units,
+};
 use super::separators::Separators;
 use super::sync::AtomicU64;
 use super::sync::Ordering::Relaxed;
@@ -170,7 +172,7 @@ impl<'a> InnerNode<'a> {
 }
 
 /// Copies `node` to a new block, replacing the child at index `at` with its two halves.
-pub fn store_split(
+pub fn store_with_split_child(
     node: InnerNode<'_>,
     at: usize,
     [left, right]: [Child; 2],
@@ -190,7 +192,7 @@ pub fn store_split(
 /// Returns the size of an inner node in allocation units, excluding its separators.
 #[inline]
 pub fn inner_node_size_in_units(size: usize, height: u8) -> u32 {
-    units_needed(CHILDREN + size * words_of_child(height))
+    words_to_allocation_units(CHILDREN + size * words_of_child(height))
 }
 
 /// Writes the header and children of a new inner node to `block`.

@@ -3,7 +3,7 @@
 use super::KeySource;
 use super::branch::Branch;
 use super::bytes::common_prefix_len;
-use super::entries::{LeafEntries, MANY_TIES};
+use super::entries::{LeafEntries, TAG_COLLISION_SPLIT_THRESHOLD};
 use super::head::Target;
 use super::inner::Child;
 use super::leaf::{Leaf, LeafPosition};
@@ -85,11 +85,11 @@ impl Writer {
         }
         let mut cuts: Vec<usize> = Vec::new();
         if is_crowded(ties) {
-            let group = all.tied_range(at);
+            let group = all.ambiguous_entry_range(at);
             cuts.extend([group.start, group.end].iter().filter(|cut| (1..all.len()).contains(cut)));
         }
         if cuts.is_empty() && all.len() > all.capacity() {
-            cuts.push(all.readable_split_point(records)?);
+            cuts.push(all.find_readable_split_point(records)?);
         }
         self.split_leaf_at(old, all, &cuts, records)
     }
@@ -134,7 +134,7 @@ impl Writer {
         let mut separator = all.prefix[..=shared].to_vec();
         let mut shorter = all;
         shorter.shorten_prefix(shared);
-        if shorter.len() < shorter.capacity() && !shorter.has_many_equal_tags() {
+        if shorter.len() < shorter.capacity() && !shorter.has_many_tag_collisions() {
             let at = if is_first { 0 } else { shorter.len() };
             shorter.insert(at, key, target);
             self.discard_leaf(old);
@@ -153,7 +153,7 @@ impl Writer {
 /// Returns whether entries that share a tag should be moved to their own leaf. This may not help,
 /// so it is retried only when their number doubles.
 fn is_crowded(ties: usize) -> bool {
-    ties >= MANY_TIES && ties.is_power_of_two()
+    ties >= TAG_COLLISION_SPLIT_THRESHOLD && ties.is_power_of_two()
 }
 
 fn place_children(is_first: bool, new: Child, old: Child) -> [Child; 2] {

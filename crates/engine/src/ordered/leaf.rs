@@ -8,7 +8,7 @@
 //!
 //! All keys in a leaf start with the leaf's prefix. An entry's *tag* holds the next three bytes of
 //! its key, padded with zeros. A lookup reads the log only for entries whose tag matches the search
-//! key. Some leaves also store one [head](super::head) per entry, after the entries.
+//! key. Some leaves also store one [head](super::inline_key_prefix) per entry, after the entries.
 //!
 //! # Invariants
 //! * A published leaf is immutable, except that compaction may rewrite an entry's word (its tag and
@@ -20,12 +20,14 @@ use std::cmp::Ordering;
 use std::ops::Range;
 
 use super::KeySource;
-use super::bytes::{compare_prefix, key_word, load, words};
+use super::bytes::{compare_prefix, key_word_at, load, words};
 use super::cursor::SeekPosition;
-use super::head::{EntryHead, HEAD_WORDS, RecordContent};
+use super::head::{HEAD_WORDS, InlineKeyPrefix, RecordContent};
 use super::header::{NodeHeader, WITH_HEADS};
 use super::inner::Child;
-use super::memory::{Memory, count_less, load_into_cpu_cache, prefetch, units_needed};
+use super::memory::{
+    Memory, count_less_than, load_into_cpu_cache, prefetch, words_to_allocation_units,
+};
 use super::sync::AtomicU64;
 use super::sync::Ordering::{Acquire, Relaxed, Release};
 use crate::ids::Location;
@@ -47,17 +49,17 @@ pub const TAG_BYTES: usize = (u64::BITS - Location::BITS) as usize / 8;
 /// Returns the three bytes of `key` starting at offset `at`, in the upper bits of a word.
 #[inline]
 pub fn key_tag_at(key: &[u8], at: usize) -> u64 {
-    key_word(key, at) >> Location::BITS << Location::BITS
+    key_word_at(key, at) >> Location::BITS << Location::BITS
 }
 
 /// Extracts the tag from an entry, leaving it in the upper bits of the word.
 #[inline]
-pub fn tag_of(entry: u64) -> u64 {
+pub fn entry_tag(entry: u64) -> u64 {
     entry >> Location::BITS << Location::BITS
 }
 
 #[inline]
-pub fn location_of(entry: u64) -> Location {
+pub fn entry_location(entry: u64) -> Location {
     Location::from_bits(entry & !(u64::MAX << Location::BITS))
 }
 
@@ -95,7 +97,8 @@ impl<'a> Leaf<'a> {
         let prefix_length = header.prefix.into();
         let (prefix, entries) = block[1..].split_at(words(prefix_length));
         let (entries, rest) = entries.split_at(count);
-        let heads = if has_heads(header) { &rest.as_chunks().0[..count] } else { &[] };
+        let heads =
+            if has_inline_key_prefixes(header) { &rest.as_chunks().0[..count] } else { &[] };
         Leaf { prefix_length, prefix, entries, heads }
     }
 
@@ -114,7 +117,7 @@ impl<'a> Leaf<'a> {
     }
 
     /// Returns whether `self` and `other` refer to the same node in memory.
-    pub fn is_same(&self, other: &Leaf<'_>) -> bool {
+    pub fn ptr_eq(&self, other: &Leaf<'_>) -> bool {
         std::ptr::eq(self.entries, other.entries)
     }
 
@@ -136,7 +139,7 @@ impl<'a> Leaf<'a> {
     /// contents are visible to this thread.
     #[inline]
     pub fn location(&self, at: usize) -> Location {
-        location_of(self.entries[at].load(Acquire))
+        entry_location(self.entries[at].load(Acquire))
     }
 
     pub fn entries(&self) -> impl Iterator<Item = u64> + use<'a> {
@@ -144,22 +147,22 @@ impl<'a> Leaf<'a> {
     }
 
     #[inline]
-    pub fn has_heads(&self) -> bool {
+    pub fn has_inline_key_prefixes(&self) -> bool {
         !self.heads.is_empty()
     }
 
     #[inline]
-    pub fn head(&self, at: usize) -> EntryHead {
-        self.heads.get(at).map_or(EntryHead::UNKNOWN, EntryHead::load)
+    pub fn inline_key_prefix(&self, at: usize) -> InlineKeyPrefix {
+        self.heads.get(at).map_or(InlineKeyPrefix::UNKNOWN, InlineKeyPrefix::load)
     }
 
-    pub fn heads(&self) -> impl Iterator<Item = EntryHead> + use<'a> {
-        self.heads.iter().map(EntryHead::load)
+    pub fn inline_key_prefixes(&self) -> impl Iterator<Item = InlineKeyPrefix> + use<'a> {
+        self.heads.iter().map(InlineKeyPrefix::load)
     }
 
     #[inline]
     pub fn is_full(&self) -> bool {
-        self.len() >= if self.has_heads() { CAPACITY_WITH_HEADS } else { CAPACITY }
+        self.len() >= if self.has_inline_key_prefixes() { CAPACITY_WITH_HEADS } else { CAPACITY }
     }
 
     /// Searches the leaf for `key`, returning its position or insertion point.
@@ -178,9 +181,9 @@ impl<'a> Leaf<'a> {
         let mut to = first + ties;
         while from < to {
             let middle = from + (to - from) / 2;
-            let head = self.heads.get(middle).map(EntryHead::load);
+            let head = self.heads.get(middle).map(InlineKeyPrefix::load);
             let known =
-                head.and_then(|head| head.compare(EntryHead::new(key, RecordContent::Plain)));
+                head.and_then(|head| head.compare(InlineKeyPrefix::new(key, RecordContent::Plain)));
             match known.map_or_else(|| records.compare(self.location(middle), key), Ok) {
                 Ok(Ordering::Less) => from = middle + 1,
                 Ok(Ordering::Greater) => to = middle,
@@ -233,7 +236,7 @@ impl<'a> Leaf<'a> {
     /// Returns the range of entries that may match `key`, judging only by the key bytes held in
     /// memory.
     #[inline]
-    pub fn candidates(&self, key: &[u8]) -> Range<usize> {
+    pub fn candidate_range(&self, key: &[u8]) -> Range<usize> {
         if compare_prefix(key, self.prefix, self.prefix_length).is_ne() {
             return 0..0;
         }
@@ -246,35 +249,36 @@ impl<'a> Leaf<'a> {
     #[inline]
     fn ties_with(&self, key: &[u8]) -> (usize, usize) {
         let tag = key_tag_at(key, self.prefix_length);
-        if !self.has_heads() {
+        if !self.has_inline_key_prefixes() {
             return self.with_tag(tag);
         }
         // Many entries may share this tag, so use binary search to find both ends of the run.
-        let first = count_less(self.entries, tag);
+        let first = count_less_than(self.entries, tag);
         let ties = tag
             .checked_add(1 << Location::BITS)
-            .map_or(self.len() - first, |next| count_less(&self.entries[first..], next));
-        let wanted = EntryHead::new(key, RecordContent::Plain);
+            .map_or(self.len() - first, |next| count_less_than(&self.entries[first..], next));
+        let wanted = InlineKeyPrefix::new(key, RecordContent::Plain);
         let mut from = first;
         let mut to = first + ties;
         while from < to {
             let middle = from.midpoint(to);
-            match self.head(middle).compare_key_prefix(wanted) {
+            match self.inline_key_prefix(middle).compare_key_prefix(wanted) {
                 Some(Ordering::Less) => from = middle + 1,
                 Some(_) => to = middle,
                 None => break,
             }
         }
-        let is_tie =
-            |at: &usize| self.head(*at).compare_key_prefix(wanted) != Some(Ordering::Greater);
+        let is_tie = |at: &usize| {
+            self.inline_key_prefix(*at).compare_key_prefix(wanted) != Some(Ordering::Greater)
+        };
         (from, (from..first + ties).take_while(is_tie).count())
     }
 
     /// Returns the start index and length of the run of entries with the given `tag`.
     #[inline]
     fn with_tag(&self, tag: u64) -> (usize, usize) {
-        let first = count_less(self.entries, tag);
-        let ties = self.entries[first..].iter().take_while(|e| tag_of(e.load(Relaxed)) == tag);
+        let first = count_less_than(self.entries, tag);
+        let ties = self.entries[first..].iter().take_while(|e| entry_tag(e.load(Relaxed)) == tag);
         (first, ties.count())
     }
 
@@ -284,36 +288,38 @@ impl<'a> Leaf<'a> {
     pub fn is_key_strictly_inside(&self, key: &[u8]) -> bool {
         let wanted = key_tag_at(key, self.prefix_length);
         let [first, .., last] = self.entries else { return false };
-        (tag_of(first.load(Relaxed)) < wanted && wanted < tag_of(last.load(Relaxed)))
+        (entry_tag(first.load(Relaxed)) < wanted && wanted < entry_tag(last.load(Relaxed)))
             && compare_prefix(key, self.prefix, self.prefix_length).is_eq()
     }
 
     /// Returns the index of the entry for `key` that points to `location`, without reading the log.
     pub fn find(&self, key: &[u8], location: Location) -> Option<usize> {
-        self.candidates(key).find(|at| location_of(self.entry(*at)) == location)
+        self.candidate_range(key).find(|at| entry_location(self.entry(*at)) == location)
     }
 
     /// Updates an entry's location in place. The change is visible in every version of the tree
     /// that shares this leaf.
     pub fn set_location(&self, at: usize, location: Location) {
-        self.entries[at].store(tag_of(self.entry(at)) | location.bits(), Release);
+        self.entries[at].store(entry_tag(self.entry(at)) | location.bits(), Release);
     }
 }
 
 /// Returns the size, in allocation units, of a leaf with the given header.
 #[inline]
 pub fn leaf_size_in_units(header: NodeHeader) -> u32 {
-    let width = if has_heads(header) { 1 + HEAD_WORDS } else { 1 };
-    units_needed(entries_start(header) + width * usize::from(header.count & !WITH_HEADS))
+    let width = if has_inline_key_prefixes(header) { 1 + HEAD_WORDS } else { 1 };
+    words_to_allocation_units(
+        first_entry_offset(header) + width * usize::from(header.count & !WITH_HEADS),
+    )
 }
 
 #[inline]
-pub fn has_heads(header: NodeHeader) -> bool {
+pub fn has_inline_key_prefixes(header: NodeHeader) -> bool {
     header.count & WITH_HEADS != 0
 }
 
 /// Returns the offset of the first entry within a leaf, in words.
 #[inline]
-pub fn entries_start(header: NodeHeader) -> usize {
+pub fn first_entry_offset(header: NodeHeader) -> usize {
     1 + words(header.prefix.into())
 }

@@ -7,9 +7,9 @@
 use super::branch::{Branch, Keys};
 use super::bytes::common_prefix_len;
 use super::entries::LeafEntries;
-use super::head::EntryHead;
+use super::head::InlineKeyPrefix;
 use super::inner::{Child, FANOUT};
-use super::leaf::{CAPACITY, MAX_PREFIX_LEN, key_tag_at, location_of, tag_of};
+use super::leaf::{CAPACITY, MAX_PREFIX_LEN, entry_location, entry_tag, key_tag_at};
 use super::view::TreeView;
 use super::{Batch, Cursor, Location, Tree};
 
@@ -26,18 +26,18 @@ pub struct StoredLeaf {
     pub entries: Vec<u64>,
     /// The leading key bytes and element count of each entry, or empty if the leaf does not store
     /// them.
-    pub heads: Vec<EntryHead>,
+    pub heads: Vec<InlineKeyPrefix>,
 }
 
 impl StoredLeaf {
     /// Returns whether the leaf has a valid number of entries and its tags are sorted.
     pub fn is_valid(&self) -> bool {
-        let is_in_order = self.entries.is_sorted_by_key(|entry| tag_of(*entry));
+        let is_in_order = self.entries.is_sorted_by_key(|entry| entry_tag(*entry));
         (1..=CAPACITY).contains(&self.entries.len()) && is_in_order
     }
 
     pub fn locations(&self) -> impl Iterator<Item = Location> {
-        self.entries.iter().map(|entry| location_of(*entry))
+        self.entries.iter().map(|entry| entry_location(*entry))
     }
 }
 
@@ -64,7 +64,7 @@ impl Iterator for Leaves<'_> {
         let separator = cursor.separator();
         let leaf = cursor.leaf()?;
         let LeafEntries { prefix, words: entries, heads } = LeafEntries::of(leaf);
-        if !cursor.step_leaf(1) {
+        if !cursor.move_to_adjacent_leaf(1) {
             self.0 = None;
         }
         Some(StoredLeaf { separator, prefix, entries, heads })
@@ -188,7 +188,7 @@ impl Drop for BulkLoader<'_> {
         let Some(batch) = &mut self.batch else { return };
         for (height, level) in self.levels.iter().enumerate() {
             for child in &level.branch.children {
-                batch.writer.free_unpublished(*child, height as u8);
+                batch.writer.free_unpublished_nodes(*child, height as u8);
             }
         }
     }

@@ -20,7 +20,7 @@ use std::sync::Arc;
 use super::pages::{PAGE_UNITS, PageAllocator};
 use super::sync::{AtomicU64, Ordering::Relaxed};
 use crate::cpu_cache::prefetch_line;
-use crate::reclaim::{Guard, Published, pin};
+use crate::reclaim::{Guard, RcuCell, pin};
 
 /// Number of 64-bit words in an allocation unit.
 const UNIT: usize = 4;
@@ -62,7 +62,7 @@ impl BlockAddress {
 type Chunk = Arc<[AtomicU64]>;
 
 /// The table of a tree's chunks, published for lock-free readers.
-pub type Directory = Published<Vec<Chunk>>;
+pub type Directory = RcuCell<Vec<Chunk>>;
 
 /// A view of the arena that resolves block addresses to their contents.
 #[derive(Clone, Copy)]
@@ -105,7 +105,7 @@ pub fn prefetch(words: &[AtomicU64]) {
 
 /// Returns how many of the sorted `words` are less than `limit`, using a branchless binary search.
 #[inline]
-pub fn count_less(words: &[AtomicU64], limit: u64) -> usize {
+pub fn count_less_than(words: &[AtomicU64], limit: u64) -> usize {
     let mut first = 0;
     let mut rest = words.len();
     while rest > 1 {
@@ -131,7 +131,7 @@ pub fn copy(from: &[AtomicU64], to: &[AtomicU64]) {
 
 /// Returns the number of allocation units needed to hold `words` words.
 #[inline]
-pub fn units_needed(words: usize) -> u32 {
+pub fn words_to_allocation_units(words: usize) -> u32 {
     words.div_ceil(UNIT) as u32
 }
 

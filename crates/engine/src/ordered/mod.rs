@@ -76,13 +76,13 @@ use std::cmp;
 use std::ops::RangeBounds;
 use std::sync::{Arc, Mutex, MutexGuard};
 
-use self::atomic_commit::HeldRoot;
+use self::atomic_commit::PreCommitRoot;
 use self::capacity::TreeCapacity;
 #[cfg(test)]
 pub use self::capacity::{Limits, with_limits};
 pub use self::cursor::{Cursor, SeekPosition};
 use self::garbage::Snapshots;
-pub use self::head::{EntryHead, HEAD_WORDS, RecordContent, Target};
+pub use self::head::{HEAD_WORDS, InlineKeyPrefix, RecordContent, Target};
 pub use self::header::{Version, WITH_HEADS};
 pub use self::load::StoredLeaf;
 use self::memory::{BlockAddress, Directory, Memory, PoolKind};
@@ -92,7 +92,7 @@ use self::view::Root;
 pub use self::view::{LOOKUP_BATCH_SIZE, LeafLookup, TreeView};
 use self::writer::Writer;
 pub use crate::ids::Location;
-use crate::reclaim::Published;
+use crate::reclaim::RcuCell;
 pub use crate::reclaim::{Guard, pin};
 
 /// Gives the tree access to the full keys, which are stored only in the log.
@@ -124,7 +124,7 @@ pub struct Tree {
     root: AtomicU64,
     /// The previous root, which readers keep seeing until an atomic commit across several trees
     /// completes.
-    held: Published<HeldRoot>,
+    held: RcuCell<PreCommitRoot>,
     directory: Arc<Directory>,
     snapshots: Arc<Snapshots>,
     room: TreeCapacity,
@@ -149,7 +149,7 @@ impl Tree {
         let directory = writer.arena.directory();
         let snapshots = writer.garbage.snapshots();
         let root = AtomicU64::new(0);
-        let held = Published::empty();
+        let held = RcuCell::empty();
         let room = TreeCapacity::new();
         let writer = Mutex::new(writer);
         Tree { root, held, directory, snapshots, room, writer }
@@ -162,7 +162,7 @@ impl Tree {
         // Load the root first. The chunk directory and `held` are published before the root, so the
         // loads below see values that are at least as recent.
         let root = self.root.load(Ordering::Acquire);
-        let held = self.held.load(guard).and_then(HeldRoot::root);
+        let held = self.held.load(guard).and_then(PreCommitRoot::root);
         let memory = Memory::load(&self.directory, guard);
         let root = match (held, root.checked_sub(1)) {
             (Some(before), _) => before,
@@ -192,7 +192,11 @@ impl Tree {
     }
 
     /// Returns a view of a previously retained version.
-    pub fn view_retained<'g>(&'g self, kept: &RetainedVersion, guard: &'g Guard) -> TreeView<'g> {
+    pub fn view_retained_version<'g>(
+        &'g self,
+        kept: &RetainedVersion,
+        guard: &'g Guard,
+    ) -> TreeView<'g> {
         TreeView { memory: Memory::load(&self.directory, guard), root: kept.root }
     }
 
@@ -213,7 +217,7 @@ impl Tree {
     /// Returns the number of keys that new writes may still add.
     #[inline]
     pub fn remaining_capacity(&self) -> u64 {
-        self.room.available_for_writes()
+        self.room.remaining_key_capacity()
     }
 
     /// Returns whether the tree has exhausted its capacity, including the reserve that ordinary
@@ -305,10 +309,10 @@ impl Batch<'_> {
     /// Works like [`replace_record`](Batch::replace_record), but updates the leaf in place if only
     /// the location changes. The tree must have no readers.
     pub fn overwrite(&mut self, key: &[u8], old: Location, new: Target) -> bool {
-        let Some(leaf) = self.view().leaf_of(key) else { return false };
+        let Some(leaf) = self.view().leaf_for_key(key) else { return false };
         let Some(at) = leaf.find(key, old) else { return false };
-        let needs_head = leaf.has_heads() || new.content != RecordContent::Plain;
-        if needs_head && leaf.head(at) != EntryHead::new(key, new.content) {
+        let needs_head = leaf.has_inline_key_prefixes() || new.content != RecordContent::Plain;
+        if needs_head && leaf.inline_key_prefix(at) != InlineKeyPrefix::new(key, new.content) {
             return self.replace_record(key, old, new);
         }
         leaf.set_location(at, new.location);
@@ -329,14 +333,14 @@ impl Batch<'_> {
     ) -> Result<u64, R::Error> {
         let ranks = self.writer.view().rank_range(range, records)?;
         let removed = ranks.end - ranks.start;
-        self.writer.remove_ranks(ranks);
+        self.writer.remove_rank_range(ranks);
         Ok(removed)
     }
 
     /// Removes all keys, in O(1).
     pub fn clear(&mut self) {
         let all = 0..self.writer.view().len();
-        self.writer.remove_ranks(all);
+        self.writer.remove_rank_range(all);
     }
 
     /// Updates the location of a moved record, like [`Tree::relocate`]. The update takes effect
@@ -346,7 +350,7 @@ impl Batch<'_> {
         let memory = writer.arena.memory();
         let changed = Some(writer.root).filter(|root| root.top != writer.published.0.top);
         let relocate = |root: Root| {
-            let leaf = TreeView { memory, root }.leaf_of(key);
+            let leaf = TreeView { memory, root }.leaf_for_key(key);
             let entry = leaf.and_then(|leaf| leaf.find(key, old).map(|at| (leaf, at)));
             entry.map(|(leaf, at)| leaf.set_location(at, new)).is_some()
         };
@@ -396,7 +400,7 @@ impl Batch<'_> {
 
     fn free_replaced(&mut self) {
         let writer = &mut *self.writer;
-        writer.garbage.after_publish(&mut writer.arena, writer.root.version);
+        writer.garbage.collect_after_publish(&mut writer.arena, writer.root.version);
         self.tree.room.update(writer.view().len(), writer.arena.chunks_in_use());
     }
 }
@@ -410,10 +414,10 @@ impl Drop for Batch<'_> {
             return;
         }
         for (node, height) in writer.garbage.cancel_retirements(root.version) {
-            writer.free_unpublished(node, height);
+            writer.free_unpublished_nodes(node, height);
         }
         if let Some(top) = root.top {
-            writer.free_unpublished(top, root.height);
+            writer.free_unpublished_nodes(top, root.height);
         }
         writer.root = published;
     }
@@ -434,7 +438,7 @@ pub struct RetainedVersion {
 
 impl Snapshot<'_> {
     pub fn view<'g>(&'g self, guard: &'g Guard) -> TreeView<'g> {
-        self.tree.view_retained(&self.kept, guard)
+        self.tree.view_retained_version(&self.kept, guard)
     }
 }
 

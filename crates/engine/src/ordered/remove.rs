@@ -70,7 +70,7 @@ impl Writer {
 
     /// Returns whether `leaf` can be merged with a neighbor once only `left` entries remain in it.
     fn can_merge_leaf(&self, leaf: Child, left: usize) -> bool {
-        let has_heads = Leaf::load(self.arena.memory(), leaf).has_heads();
+        let has_heads = Leaf::load(self.arena.memory(), leaf).has_inline_key_prefixes();
         (!has_heads || left < FEW_ENTRIES / 2) && self.can_merge(left, 0)
     }
 
@@ -118,7 +118,7 @@ impl Writer {
 
     /// Removes the entries in a range of ranks. The cost does not depend on the size of the range,
     /// because the nodes are freed later.
-    pub fn remove_ranks(&mut self, ranks: Range<u64>) {
+    pub fn remove_rank_range(&mut self, ranks: Range<u64>) {
         let Some(top) = self.root.top else { return };
         let ranks = ranks.start as u32..ranks.end.min(top.entries.into()) as u32;
         if !ranks.is_empty() {
@@ -197,7 +197,7 @@ impl Writer {
             merged.append(LeafEntries::of(Leaf::load(self.arena.memory(), right)));
             // Skip the merge if tag collisions would force lookups to read additional records, or
             // if the leaf would be too full.
-            if merged.has_many_equal_tags() || merged.len() > merged.capacity() * 3 / 4 {
+            if merged.has_many_tag_collisions() || merged.len() > merged.capacity() * 3 / 4 {
                 return false;
             }
             self.discard_leaf(left);
@@ -218,7 +218,7 @@ impl Writer {
             && top.size == 1
         {
             let child = InnerNode::load(self.arena.memory(), top, self.root.height).child(0);
-            self.discard_inner(top, self.root.height);
+            self.discard_inner_node(top, self.root.height);
             self.root.top = Some(child);
             self.root.height -= 1;
         }

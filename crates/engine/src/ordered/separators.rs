@@ -23,9 +23,9 @@
 use std::cmp::Ordering;
 
 use super::branch::Keys;
-use super::bytes::{self, common_prefix_len, compare_prefix, key_word, load, words};
+use super::bytes::{self, common_prefix_len, compare_prefix, key_word_at, load, words};
 use super::header::{NodeHeader, Version};
-use super::memory::{BlockAddress, Memory, copy, count_less, units_needed};
+use super::memory::{BlockAddress, Memory, copy, count_less_than, words_to_allocation_units};
 use super::sync::{AtomicU64, Ordering::Relaxed};
 
 /// Number of key bytes stored inline in a separator's head word.
@@ -67,7 +67,7 @@ pub struct Separators<'a> {
 #[inline]
 fn head(key: &[u8], at: usize) -> u64 {
     let length = key.len().saturating_sub(at).min(LONG.into());
-    key_word(key, at) & !0xff | length as u64
+    key_word_at(key, at) & !0xff | length as u64
 }
 
 /// Copies `from` to `to`, inserting the word `new` at index `at`.
@@ -93,7 +93,7 @@ impl<'a> Separators<'a> {
 
     pub fn size_in_units(&self) -> u32 {
         let lists = [self.prefix, self.heads, self.places, self.tails];
-        units_needed(2 + lists.iter().map(|words| words.len()).sum::<usize>())
+        words_to_allocation_units(2 + lists.iter().map(|words| words.len()).sum::<usize>())
     }
 
     /// Returns whether `key` can be added as a separator without changing the common prefix.
@@ -112,7 +112,7 @@ impl<'a> Separators<'a> {
         let tail = words(self.tail_of(key).len());
         let tails = self.tails.len() + tail;
         let places = if tails > 0 { count } else { 0 };
-        units_needed(2 + self.prefix.len() + count + places + tails)
+        words_to_allocation_units(2 + self.prefix.len() + count + places + tails)
     }
 
     /// Copies the separators to a new block, inserting `key` at index `at`. The new tail is
@@ -156,7 +156,7 @@ impl<'a> Separators<'a> {
             Ordering::Equal => {}
         }
         let wanted = head(key, self.prefix_length);
-        let first = count_less(self.heads, wanted);
+        let first = count_less_than(self.heads, wanted);
         if self.heads.get(first).is_none_or(|head| head.load(Relaxed) != wanted) {
             return first;
         }
@@ -168,7 +168,7 @@ impl<'a> Separators<'a> {
     fn past_equal_heads(&self, first: usize, wanted: u64, key: &[u8]) -> usize {
         let rest = self.tail_of(key);
         let mut from = first;
-        let mut to = first + count_less(&self.heads[first..], wanted + 1);
+        let mut to = first + count_less_than(&self.heads[first..], wanted + 1);
         while from < to {
             let middle = from + (to - from) / 2;
             let (tail, length) = self.tail(middle);
@@ -206,7 +206,7 @@ impl<'a> Separators<'a> {
             let head = head.load(Relaxed).to_be_bytes();
             let (tail, length) = self.tail(at);
             let tail: Vec<u8> = load(tail, 0, length).collect();
-            keys.push_parts(&prefix, &head[..HEAD.min(head[HEAD].into())], &tail);
+            keys.push_concatenated(&prefix, &head[..HEAD.min(head[HEAD].into())], &tail);
         }
         keys
     }
@@ -237,7 +237,7 @@ impl<'k> EncodedSeparators<'k> {
                 let length = key.len().saturating_sub(start);
                 let place = if length > 0 { tails.len() } else { 0 };
                 places.push(TailSpan::new(place, length).0);
-                tails.extend((0..words(length)).map(|at| key_word(key, start + 8 * at)));
+                tails.extend((0..words(length)).map(|at| key_word_at(key, start + 8 * at)));
             }
         }
         EncodedSeparators { prefix, heads, places, tails }
@@ -245,7 +245,7 @@ impl<'k> EncodedSeparators<'k> {
 
     pub fn size_in_units(&self) -> u32 {
         let lists = [&self.heads, &self.places, &self.tails];
-        units_needed(
+        words_to_allocation_units(
             2 + words(self.prefix.len()) + lists.iter().map(|words| words.len()).sum::<usize>(),
         )
     }

@@ -54,7 +54,7 @@ impl KeySource for Log {
 /// because concurrently running tests can delay their reclamation.
 fn live_bytes(tree: &Tree) -> u64 {
     let writer = tree.writer();
-    32 * (writer.arena.used() - writer.garbage.pending_units(&writer.arena))
+    32 * (writer.arena.used() - writer.garbage.garbage_size_in_units(&writer.arena))
 }
 
 /// A key generator, which returns the nth key of some distribution.
@@ -112,7 +112,7 @@ fn check_tree(
         let leaf = Leaf::load(view.memory, child);
         assert_eq!(leaf.len() as u32, child.entries);
         assert_eq!(
-            (0..leaf.len()).map(|at| leaf.head(at).element_count()).sum::<u64>(),
+            (0..leaf.len()).map(|at| leaf.inline_key_prefix(at).element_count()).sum::<u64>(),
             child.elements
         );
         *used +=
@@ -121,7 +121,10 @@ fn check_tree(
             let key = log.with_key(leaf.location(at), <[u8]>::to_vec).expect("it can be read");
             assert!(*from <= *key && (to.is_empty() || *key < *to), "{key:?} {from:?} {to:?}");
             assert!(key.iter().copied().take(leaf.prefix_length()).eq(leaf.prefix()));
-            assert_eq!(leaf::tag_of(leaf.entry(at)), leaf::key_tag_at(&key, leaf.prefix_length()));
+            assert_eq!(
+                leaf::entry_tag(leaf.entry(at)),
+                leaf::key_tag_at(&key, leaf.prefix_length())
+            );
         }
         return;
     };
@@ -151,7 +154,10 @@ fn check(tree: &Tree, log: &Log) {
     }
     let writer = tree.writer();
     let root = writer.published.1.map_or(0, |_| u64::from(Root::UNITS));
-    assert_eq!(writer.arena.used(), used + root + writer.garbage.pending_units(&writer.arena));
+    assert_eq!(
+        writer.arena.used(),
+        used + root + writer.garbage.garbage_size_in_units(&writer.arena)
+    );
 }
 
 fn insert(tree: &Tree, log: &mut Log, key: &[u8]) -> Option<Location> {
@@ -235,7 +241,7 @@ fn keys_that_are_searched_together_reach_their_leaves() {
             assert_eq!(found.len(), keys.len());
             for (key, search) in keys.iter().zip(found) {
                 let location = view.find(key, &log).unwrap().unwrap();
-                assert!(search.candidates().any(|it| it == location), "{kind}: {key:?}");
+                assert!(search.candidate_locations().any(|it| it == location), "{kind}: {key:?}");
             }
         }
     }

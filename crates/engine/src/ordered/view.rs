@@ -56,13 +56,13 @@ impl LeafLookup<'_> {
     /// Returns the location of the record most likely to hold the key, either directly or in a
     /// block of elements.
     #[cfg(feature = "server")]
-    pub fn floor(&self) -> Option<Location> {
+    pub fn floor_location(&self) -> Option<Location> {
         self.candidates.end.checked_sub(1).map(|at| self.leaf.location(at))
     }
 
-    /// Returns the locations of the records that may match the key, like [`TreeView::candidates`].
+    /// Returns the locations of the records that may match the key, like [`TreeView::candidate_locations`].
     #[inline]
-    pub fn candidates(&self) -> impl Iterator<Item = Location> {
+    pub fn candidate_locations(&self) -> impl Iterator<Item = Location> {
         self.candidates.clone().map(|at| self.leaf.location(at))
     }
 }
@@ -92,7 +92,7 @@ impl<'a> TreeView<'a> {
 
     /// Returns the leaf whose key range covers `key`, or `None` if the tree is empty.
     #[inline]
-    pub(super) fn leaf_of(&self, key: &[u8]) -> Option<Leaf<'a>> {
+    pub(super) fn leaf_for_key(&self, key: &[u8]) -> Option<Leaf<'a>> {
         let mut node = self.root.top?;
         for height in (1..=self.root.height).rev() {
             let inner = InnerNode::load(self.memory, node, height);
@@ -121,7 +121,7 @@ impl<'a> TreeView<'a> {
         }
         let end = |(key, node, way): &(&[u8], Child, PathHint)| {
             let leaf = Leaf::load(self.memory, *node);
-            LeafLookup { way: *way, leaf, candidates: leaf.candidates(key) }
+            LeafLookup { way: *way, leaf, candidates: leaf.candidate_range(key) }
         };
         searches.iter().map(end).collect()
     }
@@ -150,7 +150,7 @@ impl<'a> TreeView<'a> {
         key: &[u8],
         records: &R,
     ) -> Result<Option<Location>, R::Error> {
-        let Some(leaf) = self.leaf_of(key) else { return Ok(None) };
+        let Some(leaf) = self.leaf_for_key(key) else { return Ok(None) };
         Ok(match leaf.locate(key, records)? {
             LeafPosition::Entry(at) => Some(leaf.location(at)),
             _ => None,
@@ -160,15 +160,15 @@ impl<'a> TreeView<'a> {
     /// Returns the locations of all records that may match `key`, without reading the log. There is
     /// almost never more than one.
     #[inline]
-    pub fn candidates(&self, key: &[u8]) -> impl Iterator<Item = Location> + use<'a> {
-        let leaf = self.leaf_of(key);
-        let places = leaf.map_or(0..0, |leaf| leaf.candidates(key));
+    pub fn candidate_locations(&self, key: &[u8]) -> impl Iterator<Item = Location> + use<'a> {
+        let leaf = self.leaf_for_key(key);
+        let places = leaf.map_or(0..0, |leaf| leaf.candidate_range(key));
         places.filter_map(move |at| Some(leaf?.location(at)))
     }
 
     /// Returns whether the entry for `key` points to `location`, without reading the log.
     pub fn contains(&self, key: &[u8], location: Location) -> bool {
-        self.leaf_of(key).is_some_and(|leaf| leaf.find(key, location).is_some())
+        self.leaf_for_key(key).is_some_and(|leaf| leaf.find(key, location).is_some())
     }
 
     /// Returns the number of keys that are less than `key`.
@@ -232,7 +232,7 @@ impl<'a> TreeView<'a> {
         let mut cursor = self.cursor(mine.start);
         let mut other = other.cursor(others.start);
         loop {
-            left = left.saturating_sub(cursor.skip_shared(&mut other) as u64);
+            left = left.saturating_sub(cursor.skip_shared_leaf(&mut other) as u64);
             if left == 0 {
                 return Ok(true);
             }

@@ -16,10 +16,12 @@ use super::branch::Branch;
 use super::defragment::DefragmentationState;
 use super::entries::LeafEntries;
 use super::garbage::GarbageQueue;
-use super::head::{EntryHead, HEAD_WORDS, RecordContent, Target};
+use super::head::{HEAD_WORDS, InlineKeyPrefix, RecordContent, Target};
 use super::header::{NodeHeader, Version, WITH_HEADS};
 use super::inner::{self, Child, FANOUT, InnerNode, inner_node_size_in_units};
-use super::leaf::{Leaf, entries_start, has_heads, key_tag_at, leaf_size_in_units};
+use super::leaf::{
+    Leaf, first_entry_offset, has_inline_key_prefixes, key_tag_at, leaf_size_in_units,
+};
 use super::memory::{Arena, BlockAddress, PoolKind, copy};
 use super::path_hint::PathHint;
 use super::separators::EncodedSeparators;
@@ -170,7 +172,7 @@ impl Writer {
         let Child { block, .. } = leaf;
         let old = self.header(block);
         let version = self.version();
-        if has_heads(old) {
+        if has_inline_key_prefixes(old) {
             return self.splice_with_heads(leaf, at..at + removed, new);
         }
         if let Some((key, target)) =
@@ -191,7 +193,7 @@ impl Writer {
         let target = if is_own { block } else { self.arena.take(PoolKind::Leaves, new_units) };
         let from = self.arena.memory().words(block);
         let to = self.arena.memory().words(target);
-        let start = entries_start(old);
+        let start = first_entry_offset(old);
         let first = start + at;
         let rest = &from[first + removed..start + usize::from(old.count)];
         let end = &to[first + usize::from(entry.is_some())..start + count];
@@ -233,13 +235,14 @@ impl Writer {
         };
         let from = self.arena.memory().words(leaf.block);
         let to = self.arena.memory().words(block);
-        let start = entries_start(old);
+        let start = first_entry_offset(old);
         let at = removed.start;
         let behind = count + removed.end - before;
         let old_heads = from[start + before..][..before * HEAD_WORDS].as_chunks().0;
         let new_heads = to[start + count..][..count * HEAD_WORDS].as_chunks::<HEAD_WORDS>().0;
-        let lost =
-            old_heads[removed.clone()].iter().map(|head| EntryHead::load(head).element_count());
+        let lost = old_heads[removed.clone()]
+            .iter()
+            .map(|head| InlineKeyPrefix::load(head).element_count());
         let mut elements = leaf.elements - lost.sum::<u64>();
         if new != old {
             new.store(to);
@@ -249,7 +252,7 @@ impl Writer {
             copy(old_heads[removed.end..].as_flattened(), new_heads[behind..].as_flattened());
         }
         if let Some((key, Target { location, content })) = added {
-            let head = EntryHead::new(key, content);
+            let head = InlineKeyPrefix::new(key, content);
             to[start + at].store(key_tag_at(key, old.prefix.into()) | location.bits(), Relaxed);
             head.store(&new_heads[at]);
             elements += head.element_count();
@@ -285,11 +288,11 @@ impl Writer {
     /// Returns an editable copy of an inner node and discards the original.
     pub fn take_branch(&mut self, node: Child, height: u8) -> Branch {
         let branch = InnerNode::load(self.arena.memory(), node, height).as_branch();
-        self.discard_inner(node, height);
+        self.discard_inner_node(node, height);
         branch
     }
 
-    pub fn discard_inner(&mut self, node: Child, height: u8) {
+    pub fn discard_inner_node(&mut self, node: Child, height: u8) {
         let units = InnerNode::load(self.arena.memory(), node, height).separators().size_in_units();
         self.discard(node.separators, units);
         self.discard(node.block, inner_node_size_in_units(node.size as usize, height));
@@ -298,7 +301,7 @@ impl Writer {
     /// Returns a writable version of an inner node: the node itself if this batch created it, or a
     /// copy otherwise.
     #[inline]
-    pub fn make_inner_writable(&mut self, node: Child, height: u8) -> Child {
+    pub fn make_inner_node_writable(&mut self, node: Child, height: u8) -> Child {
         let version = self.version();
         if self.header(node.block).version == version {
             return node;
@@ -316,7 +319,7 @@ impl Writer {
     pub fn replace_path_child(&mut self, mut child: Child) {
         while let Some(PathStep { node, at }) = self.path.pop() {
             let height = self.root.height - self.path.len() as u8;
-            let mut node = self.make_inner_writable(node, height);
+            let mut node = self.make_inner_node_writable(node, height);
             let inner = InnerNode::load(self.arena.memory(), node, height);
             let before = inner.child(at);
             inner.set_child(at, child);
@@ -369,8 +372,8 @@ impl Writer {
         let version = self.version();
         let old = InnerNode::load(memory, node, height);
         old.separators().store_with_inserted_key(at, separator, version, memory.words(separators));
-        inner::store_split(old, at, [left, right], version, memory.words(block));
-        self.discard_inner(node, height);
+        inner::store_with_split_child(old, at, [left, right], version, memory.words(block));
+        self.discard_inner_node(node, height);
         Some(Child { block, entries, elements, size: node.size + 1, separators })
     }
 
@@ -389,7 +392,7 @@ impl Writer {
     // --- whole trees ---
 
     /// Frees the nodes of a subtree that the current batch created, which no reader has seen.
-    pub fn free_unpublished(&mut self, node: Child, height: u8) {
+    pub fn free_unpublished_nodes(&mut self, node: Child, height: u8) {
         let header = self.header(node.block);
         if header.version != self.version() {
             return;
@@ -400,7 +403,7 @@ impl Writer {
         let inner = InnerNode::load(self.arena.memory(), node, height);
         let children: Vec<Child> = inner.children().collect();
         let units = inner.separators().size_in_units();
-        children.into_iter().for_each(|child| self.free_unpublished(child, below));
+        children.into_iter().for_each(|child| self.free_unpublished_nodes(child, below));
         if self.header(node.separators).version == self.version() {
             self.arena.free(node.separators, units);
         }

@@ -44,7 +44,7 @@ impl<'a> StoredRecord<'a> {
     }
 
     /// Returns the record with its value exactly as stored, which may be compressed.
-    pub fn without_decompression(self) -> Record<'a> {
+    pub fn into_raw_record(self) -> Record<'a> {
         self.0
     }
 }

@@ -8,9 +8,9 @@ use std::time::Duration;
 use crate::disk::{Disk, DiskLock, LockError};
 use crate::error::{Error, Result};
 use crate::names::{Layout, SEGMENT_MAGIC, StorePaths};
-use crate::options::{Create, Options, StoreAccess, Writers};
-use crate::recovery::first_bytes;
-use crate::store::contents::retry_if_file_gone;
+use crate::options::{ConcurrentWriters, Create, Options, StoreAccess};
+use crate::recovery::read_file_prefix;
+use crate::store::contents::retry_if_file_missing;
 
 /// A JSON field name that appears in every KVS1 record.
 const KVS1_KEY: &[u8] = b"\"key\"";
@@ -50,7 +50,7 @@ pub fn lock(options: &Options, directory: &Path) -> Result<(StorePaths, Box<dyn 
         disk.create_directory(folder).map_err(|e| Error::io("create", folder, e))?;
         disk.sync_directory(directory).map_err(|e| Error::io("sync", directory, e))?;
     }
-    if options.writers == Writers::Allowed {
+    if options.writers == ConcurrentWriters::Allowed {
         return Ok((names, Box::new(Unlocked)));
     }
     let path = names.lock();
@@ -116,7 +116,7 @@ fn locate(disk: &dyn Disk, directory: &Path) -> Result<(StorePaths, FolderConten
     let old = StorePaths::new(directory, Layout::Logs);
     let new = StorePaths::new(directory, Layout::Segments);
     // Retry if a file disappears, because another program may be rotating its logs concurrently.
-    let content = |names: &StorePaths| retry_if_file_gone(|| FolderContents::of(disk, names));
+    let content = |names: &StorePaths| retry_if_file_missing(|| FolderContents::of(disk, names));
     let in_new = content(&new)?;
     let in_old = content(&old)?;
     let is_old = match (in_old.is_store(), in_new.is_store()) {
@@ -164,7 +164,7 @@ impl FolderContents {
                 foreign.extend((!names.is_allowed_in_new_store(&file)).then_some(file));
                 continue;
             }
-            let start = first_bytes(disk, &names.folder().join(&file), LOG_START)?;
+            let start = read_file_prefix(disk, &names.folder().join(&file), LOG_START)?;
             match LogOwner::of(&start, names) {
                 LogOwner::OfStore => return Ok(FolderContents::Store),
                 LogOwner::Empty => has_empty_log = true,
@@ -234,7 +234,7 @@ mod tests {
     const KVS1: &[u8] = b"{\"rm\":{\"key\":\"a\"}}\n";
 
     fn open_on(disk: &SimDisk) -> Result<KvStore> {
-        KvStore::open_with("/app", Options::tiny().disk(Arc::new(disk.clone())))
+        KvStore::open_with("/app", Options::tiny_for_tests().disk(Arc::new(disk.clone())))
     }
 
     fn open(files: Files) -> (SimDisk, Result<KvStore>) {

@@ -47,7 +47,7 @@ fn has_records(disk: &dyn Disk, path: &Path) -> Result<bool> {
 
 /// Deletes files left over from interrupted operations, and moves aside the logs of a converted
 /// KVS1 store. Returns the highest file number used by a foreign file, if any.
-pub(super) fn remove_leftovers(
+pub(super) fn remove_leftover_files(
     disk: &dyn Disk,
     names: &StorePaths,
     files: &[String],
@@ -81,14 +81,14 @@ pub(super) fn remove_leftovers(
         }
     }
     if manifest.origin == StoreOrigin::Kvs1Converted && !kvs1_logs.is_empty() {
-        kvs1::archive_originals(disk, names, kvs1_logs)?;
+        kvs1::archive_original_logs(disk, names, kvs1_logs)?;
     }
     Ok(stranger)
 }
 
 /// Returns whether the file starts with the segment magic number.
 pub(crate) fn is_segment(disk: &dyn Disk, path: &Path) -> Result<bool> {
-    let start = first_bytes(disk, path, SEGMENT_MAGIC.len())?;
+    let start = read_file_prefix(disk, path, SEGMENT_MAGIC.len())?;
     Ok(start == SEGMENT_MAGIC)
 }
 
@@ -105,7 +105,7 @@ pub(crate) fn belongs_to_store(
         return is_segment(disk, path);
     }
     // Read one extra byte to detect whether anything follows the header.
-    let start = first_bytes(disk, path, HEADER_LENGTH as usize + 1)?;
+    let start = read_file_prefix(disk, path, HEADER_LENGTH as usize + 1)?;
     let written = start.iter().zip(SEGMENT_MAGIC).take_while(|(byte, magic)| **byte == *magic);
     let written = written.count();
     let is_torn =
@@ -114,7 +114,7 @@ pub(crate) fn belongs_to_store(
 }
 
 /// Reads up to `most` bytes from the start of a file.
-pub(crate) fn first_bytes(disk: &dyn Disk, path: &Path, most: usize) -> Result<Vec<u8>> {
+pub(crate) fn read_file_prefix(disk: &dyn Disk, path: &Path, most: usize) -> Result<Vec<u8>> {
     let file = disk.open(path, Access::ReadOnly).map_err(|e| Error::io("open", path, e))?;
     let length = usize::try_from(file.length()).map_or(most, |length| length.min(most));
     file.read_copy(0, length).map_err(|e| Error::io("read", path, e))

@@ -36,10 +36,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 pub use directory::{find, lock, reject_symlink};
-pub(crate) use files::{belongs_to_store, first_bytes, is_segment};
-use files::{check_manifest_is_current, remove_leftovers};
+pub(crate) use files::{belongs_to_store, is_segment, read_file_prefix};
+use files::{check_manifest_is_current, remove_leftover_files};
 use overflow::IndexOverflow;
-use snapshot::ConcurrentOpen;
+use snapshot::ConcurrentOpenState;
 pub use snapshot::recover_snapshot;
 
 use crate::checkpoint::{Checkpoint, CheckpointedSegment};
@@ -56,7 +56,7 @@ use crate::log::keys::LogKeyReader;
 use crate::log::segment::{HEADER_LENGTH, Segment, check_header};
 use crate::manifest::{Manifest, SegmentRole, SegmentState, StoreOrigin};
 use crate::names::{MANIFEST_VERSION, StorePaths};
-use crate::options::{Create, Options, StoreAccess, Writers};
+use crate::options::{ConcurrentWriters, Create, Options, StoreAccess};
 use crate::reclaim::pin;
 use crate::replicated::replay::ReplayedLogs;
 use crate::replicated::tables::Replicas;
@@ -72,7 +72,7 @@ pub enum CorruptionPolicy {
 
 /// Whether recovery may rely on the checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CheckpointTrust {
+pub enum CheckpointTrustPolicy {
     /// Use the checkpoint if it is valid.
     Checkpoint,
     /// Ignore the checkpoint, and read and verify every record.
@@ -127,7 +127,7 @@ pub fn recover(
     options: &Options,
     names: &StorePaths,
     on_corruption: CorruptionPolicy,
-    trust: CheckpointTrust,
+    trust: CheckpointTrustPolicy,
 ) -> Result<RecoveredStore> {
     recover_with_progress(options, names, on_corruption, trust, &mut |_| {})
 }
@@ -137,7 +137,7 @@ pub fn recover_with_progress(
     options: &Options,
     names: &StorePaths,
     on_corruption: CorruptionPolicy,
-    trust: CheckpointTrust,
+    trust: CheckpointTrustPolicy,
     progress: &mut dyn FnMut(Progress),
 ) -> Result<RecoveredStore> {
     let disk = &*options.disk;
@@ -149,7 +149,7 @@ pub fn recover_with_progress(
     }
     let files = disk.list(names.folder()).map_err(|e| Error::io("list", names.folder(), e))?;
     let (found, version) = Manifest::load_with_version(disk, names)?.unzip();
-    let beside = ConcurrentOpen::begin(options, names, found.as_ref());
+    let beside = ConcurrentOpenState::begin(options, names, found.as_ref());
     let kvs1_logs = kvs1::find_logs(disk, names, &files, found.as_ref())?;
     let mut manifest = match found {
         Some(manifest) => manifest,
@@ -166,7 +166,8 @@ pub fn recover_with_progress(
     if on_corruption == CorruptionPolicy::Refuse {
         outdated.clone()?;
         if repairs_files
-            && let Some(stranger) = remove_leftovers(disk, names, &files, &manifest, &kvs1_logs)?
+            && let Some(stranger) =
+                remove_leftover_files(disk, names, &files, &manifest, &kvs1_logs)?
         {
             // Never give a new segment the number of a foreign file in the directory.
             manifest.next_segment = manifest.next_segment.max(SegmentId(stranger).next());
@@ -198,7 +199,7 @@ pub fn recover_with_progress(
     };
     recovery.corruption.extend(outdated.err());
     recovery.adopt(&manifest)?;
-    if trust == CheckpointTrust::Checkpoint {
+    if trust == CheckpointTrustPolicy::Checkpoint {
         let checkpoint = match beside {
             Some(beside) => beside.finish(disk, names)?,
             // The checkpoint is only a cache, so errors while loading it are ignored.
@@ -208,7 +209,7 @@ pub fn recover_with_progress(
     }
     segments.check_memory_budget();
     recovery.replay_all(progress)?;
-    if options.writers == Writers::Allowed {
+    if options.writers == ConcurrentWriters::Allowed {
         snapshot::check_keyspaces_unchanged(disk, names, &manifest)?;
     }
     let conversion = (manifest.origin == StoreOrigin::Kvs1Converting).then_some(kvs1_logs);
@@ -316,7 +317,7 @@ impl Recovery<'_> {
                 let file = segment.file();
                 let length = file.length().min(HEADER_LENGTH) as usize;
                 let header = file.read_copy(0, length);
-                let header = header.map_err(|error| segment.read_error(0, error))?;
+                let header = header.map_err(|error| segment.map_read_error(0, error))?;
                 check_header(&header, &segment.path, self.segments.store, &entry)
             });
             if let Err(error) = checked {
@@ -346,7 +347,7 @@ impl Recovery<'_> {
             (segment.id, (segment.slot, end))
         };
         let known: HashMap<_, _> = self.segments.all().iter().map(place).collect();
-        let path = names.checkpoint();
+        let path = names.checkpoint_path();
         let place = |id| known.get(&id).copied();
         let indexes = (&self.keyspaces, self.segments.hash_seed);
         let restored = checkpoint.restore(indexes, place, &path).and_then(|abandoned| {
@@ -398,7 +399,7 @@ impl Recovery<'_> {
         };
         let mut removed = Vec::new();
         for keyspace in self.keyspaces.all() {
-            removed.extend(keyspace.remove_ranges_after(checkpoint.removals, &records)?);
+            removed.extend(keyspace.replay_range_removals(checkpoint.removals, &records)?);
         }
         removed.retain(is_covered);
         Ok(removed)
@@ -419,7 +420,7 @@ impl Recovery<'_> {
     }
 
     fn finish(mut self, conversion: Option<Vec<kvs1::Kvs1Log>>) -> Result<RecoveredStore> {
-        let rest = self.replicated.take_remaining_committed();
+        let rest = self.replicated.take_committed_entries();
         self.replay_entries(&rest)?;
         // Verifying the replaced index entries may require reading the whole log. If the log does
         // not fit in memory, leave that to the maintenance thread after the store has opened.
@@ -427,7 +428,7 @@ impl Recovery<'_> {
             && self.options.maintenance == crate::Maintenance::Background
             && repairs_files(self.options, self.on_corruption);
         if !verifies_later {
-            self.verify_displaced()?;
+            self.verify_displaced_entries()?;
         }
         self.remove_tombstones()?;
         self.segments.set_next_sequence(self.newest.next());
@@ -437,7 +438,7 @@ impl Recovery<'_> {
             self.handle_corruption(missing)?;
         }
         for segment in self.segments.all() {
-            segment.set_applied_offset(replicas.applied_end(&segment));
+            segment.set_applied_offset(replicas.applied_end_offset(&segment));
             let covered = self.checkpoint.get(&segment.id).map_or(HEADER_LENGTH, |it| it.covered);
             self.report.bytes_replayed += segment.end().saturating_sub(covered);
         }
@@ -448,7 +449,7 @@ impl Recovery<'_> {
             if segment.is_sealed() || self.options.access == StoreAccess::ReadOnly {
                 continue;
             }
-            match (segment.role, segment.records_length()) {
+            match (segment.role, segment.total_record_bytes()) {
                 (SegmentRole::Log, _) if active.is_none() => active = Some(segment),
                 (_, 0) => unused.push(segment),
                 (SegmentRole::Survivors, _) => filled.push(segment),
@@ -456,7 +457,7 @@ impl Recovery<'_> {
             }
         }
         if self.on_corruption == CorruptionPolicy::Refuse
-            && let Some(last) = active.take_if(|segment| segment.records_length() > 0)
+            && let Some(last) = active.take_if(|segment| segment.total_record_bytes() > 0)
         {
             if self.ends_log(&last)? {
                 active = Some(last);

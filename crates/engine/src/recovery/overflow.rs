@@ -101,7 +101,7 @@ mod tests {
     use crate::disk::sim::{CrashPlan, SimDisk};
     use crate::options::{Durability, Options};
     use crate::ordered::{Limits, with_limits};
-    use crate::store::batch::WriteBatch;
+    use crate::store::write::batch::WriteBatch;
     use crate::store::{Keyspace, KvStore};
 
     const KEYS: u32 = 300;
@@ -111,7 +111,7 @@ mod tests {
     const LONG: usize = 64 << 10;
 
     fn open(disk: &SimDisk) -> (KvStore, Keyspace) {
-        let options = Options::tiny().segment_size(1 << 20).durability(Durability::Os);
+        let options = Options::tiny_for_tests().segment_size(1 << 20).durability(Durability::Os);
         let store = KvStore::open_with("/store", options.disk(Arc::new(disk.clone()))).unwrap();
         let keys = store.keyspace("keys", Keyspace::ordered()).unwrap();
         (store, keys)
@@ -128,7 +128,7 @@ mod tests {
                 let mut batch = WriteBatch::new();
                 numbers.for_each(|number| change(&mut batch, number.to_be_bytes()));
                 keys.write(&batch).unwrap();
-                store.core().log_end.lock().retire_active_if_used();
+                store.core().log_end.lock().retire_segment_if_nonempty();
                 store.core().syncer.seal_full_segments().unwrap();
             };
             store.set("kept", vec![1; LONG]).unwrap();

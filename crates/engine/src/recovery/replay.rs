@@ -6,7 +6,7 @@ mod record;
 
 use std::sync::Arc;
 
-use super::torn_tail::{PrecedingRecords, SyncStatus, TailVerdict, classify};
+use super::torn_tail::{PrecedingRecords, SyncStatus, TailClassification, classify_tail};
 use super::{CorruptionPolicy, Recovery, repairs_files};
 use crate::checkpoint::ReplayExtent;
 use crate::compaction::Progress;
@@ -16,7 +16,7 @@ use crate::ids::Sequence;
 use crate::log::scan::{BatchTracker, ResyncOutcome, Scanner, ScannerStep};
 use crate::log::segment::{HEADER_LENGTH, Segment};
 use crate::manifest::{SegmentRole, SegmentState};
-use crate::options::Writers;
+use crate::options::ConcurrentWriters;
 use crate::record::{Record, RecordDecodeError, RecordKind};
 use crate::replicated::replay::CheckpointCoverage;
 
@@ -77,7 +77,7 @@ impl Recovery<'_> {
         let mut scanner = Scanner::new(next, &*file, HEADER_LENGTH, file.length());
         next.set_end_offset(file.length());
         let ScannerStep::Record { record, .. } = scanner.step()? else {
-            return Ok(self.options.writers == Writers::Excluded);
+            return Ok(self.options.writers == ConcurrentWriters::Excluded);
         };
         let first = record.sequence;
         Ok(last_sequence(previous, previous.end())?.is_some_and(|last| last.next() == first))
@@ -100,7 +100,7 @@ impl Recovery<'_> {
         } else {
             SegmentState::Open
         };
-        let has_writer = self.options.writers == Writers::Allowed;
+        let has_writer = self.options.writers == ConcurrentWriters::Allowed;
         let scan_end = match (state, segment.role) {
             (SegmentState::Sealed, _) => floor,
             // Stop at the synced offset, because a concurrent compaction may be appending copies of
@@ -121,7 +121,7 @@ impl Recovery<'_> {
         segment.set_end_offset(file.length());
         let mut scanner = Scanner::new(segment, &*file, from, scan_end);
         if self.on_corruption == CorruptionPolicy::Skip {
-            scanner.skip_unreadable();
+            scanner.skip_unreadable_pages();
         }
         scanner.skip_decompression();
         let mut tracker = BatchTracker::new(from);
@@ -135,7 +135,7 @@ impl Recovery<'_> {
                     last = Some(record.sequence);
                     let whole = tracker.follow(&record, offset + length);
                     if whole && batch.is_empty() && is_user_record(&record) {
-                        self.count_record(segment, &record);
+                        self.update_record_stats(segment, &record);
                         let coverage = CheckpointCoverage::of(offset, covered);
                         if coverage == CheckpointCoverage::Unknown
                             || segment.role == SegmentRole::Survivors
@@ -175,7 +175,7 @@ impl Recovery<'_> {
                 // here.
                 break;
             }
-            let verdict = classify(state, side, before, || match segment.role {
+            let verdict = classify_tail(state, side, before, || match segment.role {
                 SegmentRole::Log => {
                     // Replay skipped the part that the checkpoint covers, so look there for the
                     // last sequence number. Any corruption in that part is reported when its
@@ -194,22 +194,23 @@ impl Recovery<'_> {
                     })
                 }
             })?;
-            let unreadable = scanner.take_unreadable();
+            let unreadable = scanner.take_read_error();
             // The scanner returns zeros for unreadable data, which must not be mistaken for the end
             // of the log.
-            let verdict = if unreadable.is_some() { TailVerdict::Corruption } else { verdict };
-            if verdict == TailVerdict::Corruption {
+            let verdict =
+                if unreadable.is_some() { TailClassification::Corruption } else { verdict };
+            if verdict == TailClassification::Corruption {
                 let corruption = || Error::corrupt(&segment.path, bad, why.describe());
                 self.handle_corruption(unreadable.unwrap_or_else(corruption))?;
             }
             match verdict {
-                TailVerdict::CleanEnd => break,
-                TailVerdict::TornTail => {
+                TailClassification::CleanEnd => break,
+                TailClassification::TornTail => {
                     self.report.bytes_cut += file.length() - cut;
                     ending = Ending::Torn { offset: cut };
                     break;
                 }
-                TailVerdict::Corruption => {
+                TailClassification::Corruption => {
                     // Skip the corruption and resume at the next valid record. This position had
                     // been synced, so its batch was complete, and the batch's surviving records are
                     // applied.
@@ -226,7 +227,7 @@ impl Recovery<'_> {
                 }
             }
         }
-        segment.set_synced_offset(scanner.proven_synced_offset().min(tracker.start()));
+        segment.set_synced_offset(scanner.known_synced_offset().min(tracker.start()));
         self.set_durable_end(segment, tracker.start())?;
         Ok(ending)
     }
@@ -259,7 +260,7 @@ impl Recovery<'_> {
         torn: &Segment,
         offset: u64,
     ) -> Result<()> {
-        if self.options.writers == Writers::Allowed {
+        if self.options.writers == ConcurrentWriters::Allowed {
             // With a concurrent writer, the gap only means that records were appended to the
             // earlier segment after we read it.
             segment.set_end_offset(HEADER_LENGTH);
@@ -269,7 +270,7 @@ impl Recovery<'_> {
         segment.set_end_offset(file.length());
         let mut scanner = Scanner::new(segment, &*file, HEADER_LENGTH - 8, file.length());
         if self.on_corruption == CorruptionPolicy::Skip {
-            scanner.skip_unreadable();
+            scanner.skip_unreadable_pages();
         }
         // Segments are synced in order, so a synced record here proves that the apparently torn
         // segment had been synced too.
@@ -324,7 +325,7 @@ fn rewrite(segment: &Segment, file: &dyn DiskFile, from: u64, end: u64) -> Resul
     while offset < end {
         let length = CHUNK.min(end - offset);
         let bytes = file.read_copy(offset, length as usize);
-        let bytes = bytes.map_err(|error| segment.read_error(offset, error))?;
+        let bytes = bytes.map_err(|error| segment.map_read_error(offset, error))?;
         file.write_at(offset, &bytes).map_err(|e| Error::io("write", &segment.path, e))?;
         offset += length;
     }

@@ -22,13 +22,13 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::{CheckpointTrust, CorruptionPolicy, RecoveredStore, recover};
+use super::{CheckpointTrustPolicy, CorruptionPolicy, RecoveredStore, recover};
 use crate::checkpoint::Checkpoint;
 use crate::disk::Disk;
 use crate::error::{Error, Result};
 use crate::manifest::Manifest;
 use crate::names::StorePaths;
-use crate::options::{Options, Writers};
+use crate::options::{ConcurrentWriters, Options};
 
 /// Maximum number of attempts to open a consistent snapshot.
 const ATTEMPTS: usize = 20;
@@ -41,7 +41,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 /// Returns the errors of [`recover`], or [`Error::Locked`] if the files changed during every
 /// attempt.
 pub fn recover_snapshot(options: &Options, names: &StorePaths) -> Result<RecoveredStore> {
-    let attempt = || recover(options, names, CorruptionPolicy::Refuse, CheckpointTrust::Checkpoint);
+    let attempt =
+        || recover(options, names, CorruptionPolicy::Refuse, CheckpointTrustPolicy::Checkpoint);
     for _ in 1..ATTEMPTS {
         match attempt() {
             Err(error) if may_be_transient(&error) => std::thread::sleep(RETRY_INTERVAL),
@@ -77,27 +78,27 @@ pub fn check_keyspaces_unchanged(
 
 /// The manifest and checkpoint as read before opening the segments, kept to detect changes by a
 /// concurrent writer.
-pub struct ConcurrentOpen {
+pub struct ConcurrentOpenState {
     manifest: Manifest,
     checkpoint: Option<Checkpoint>,
     directory: PathBuf,
 }
 
-impl ConcurrentOpen {
+impl ConcurrentOpenState {
     /// Loads the checkpoint. Call this after loading `manifest` and before opening its segments.
     /// Returns `None` if concurrent writers are excluded.
     pub fn begin(
         options: &Options,
         names: &StorePaths,
         manifest: Option<&Manifest>,
-    ) -> Option<ConcurrentOpen> {
-        if options.writers == Writers::Excluded {
+    ) -> Option<ConcurrentOpenState> {
+        if options.writers == ConcurrentWriters::Excluded {
             return None;
         }
         let manifest = manifest?.clone();
         // The checkpoint is only a cache, so errors are ignored.
         let checkpoint = Checkpoint::load(&*options.disk, names, manifest.store).ok().flatten();
-        Some(ConcurrentOpen { manifest, checkpoint, directory: names.directory().to_owned() })
+        Some(ConcurrentOpenState { manifest, checkpoint, directory: names.directory().to_owned() })
     }
 
     /// Checks that the manifest is unchanged and returns the checkpoint. Call this after opening

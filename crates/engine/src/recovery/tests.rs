@@ -3,14 +3,15 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use crate::disk::sim::{CallKind, CrashPlan, FailedSync, Fault, SimDisk};
+use crate::disk::sim::{CallKind, CrashPlan, Fault, SimDisk, SyncFailureMode};
 use crate::error::{Error, Result};
 use crate::log::segment::HEADER_LENGTH;
 use crate::options::{Durability, Maintenance, Options};
 use crate::store::KvStore;
 
 fn open(disk: &SimDisk) -> Result<KvStore> {
-    let options = Options::tiny().maintenance(Maintenance::Manual).durability(Durability::Os);
+    let options =
+        Options::tiny_for_tests().maintenance(Maintenance::Manual).durability(Durability::Os);
     KvStore::open_with("/store", options.disk(Arc::new(disk.clone())))
 }
 
@@ -51,7 +52,7 @@ fn killed_after_a_rotation() -> (SimDisk, PathBuf, u64, usize) {
     });
     let (disk, store, last) = filled(keys);
     // Fail the sync that would have allowed the first segment to be sealed.
-    disk.fail_at(written.unwrap().number + 1, Fault::SyncFails(FailedSync::Kept));
+    disk.fail_at(written.unwrap().number + 1, Fault::SyncFails(SyncFailureMode::Kept));
     store.set(key(keys), "value").unwrap();
     let first = store.contents().segments.all().remove(0);
     assert!(!first.is_sealed());

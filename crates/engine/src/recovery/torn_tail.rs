@@ -38,7 +38,7 @@ pub enum PrecedingRecords {
 
 /// Recovery's conclusion about a position without a valid record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TailVerdict {
+pub enum TailClassification {
     /// The log ends here.
     CleanEnd,
     /// The log ends with the last complete batch. Everything after it was never acknowledged as
@@ -53,20 +53,22 @@ pub enum TailVerdict {
 ///
 /// # Errors
 /// Returns any error from `beyond`.
-pub fn classify<E>(
+pub fn classify_tail<E>(
     state: SegmentState,
     side: SyncStatus,
     before: PrecedingRecords,
     beyond: impl FnOnce() -> Result<ResyncOutcome, E>,
-) -> Result<TailVerdict, E> {
+) -> Result<TailClassification, E> {
     if state == SegmentState::Sealed || side == SyncStatus::Synced {
-        return Ok(TailVerdict::Corruption);
+        return Ok(TailClassification::Corruption);
     }
     Ok(match (beyond()?, before) {
-        (ResyncOutcome::Record { .. } | ResyncOutcome::Unclear, _) => TailVerdict::Corruption,
-        (ResyncOutcome::Zeros, PrecedingRecords::WholeBatch) => TailVerdict::CleanEnd,
+        (ResyncOutcome::Record { .. } | ResyncOutcome::Unclear, _) => {
+            TailClassification::Corruption
+        }
+        (ResyncOutcome::Zeros, PrecedingRecords::WholeBatch) => TailClassification::CleanEnd,
         (ResyncOutcome::Zeros, PrecedingRecords::PartOfBatch) | (ResyncOutcome::Garbage, _) => {
-            TailVerdict::TornTail
+            TailClassification::TornTail
         }
     })
 }
@@ -88,10 +90,10 @@ mod tests {
                         ResyncOutcome::Unclear,
                     ] {
                         let rows = [
-                            (state == SegmentState::Sealed, TailVerdict::Corruption),
+                            (state == SegmentState::Sealed, TailClassification::Corruption),
                             (
                                 state == SegmentState::Open && side == SyncStatus::Synced,
-                                TailVerdict::Corruption,
+                                TailClassification::Corruption,
                             ),
                             (
                                 (state, side) == (SegmentState::Open, SyncStatus::Unknown)
@@ -99,7 +101,7 @@ mod tests {
                                         beyond,
                                         ResyncOutcome::Record { .. } | ResyncOutcome::Unclear
                                     ),
-                                TailVerdict::Corruption,
+                                TailClassification::Corruption,
                             ),
                             (
                                 (state, side) == (SegmentState::Open, SyncStatus::Unknown)
@@ -109,7 +111,7 @@ mod tests {
                                                 ResyncOutcome::Zeros,
                                                 PrecedingRecords::PartOfBatch,
                                             )),
-                                TailVerdict::TornTail,
+                                TailClassification::TornTail,
                             ),
                             (
                                 (state, side, before, beyond)
@@ -119,13 +121,13 @@ mod tests {
                                         PrecedingRecords::WholeBatch,
                                         ResyncOutcome::Zeros,
                                     ),
-                                TailVerdict::CleanEnd,
+                                TailClassification::CleanEnd,
                             ),
                         ];
                         let hit: Vec<_> = rows.iter().filter(|row| row.0).collect();
                         assert_eq!(hit.len(), 1, "{state:?} {side:?} {before:?} {beyond:?}");
                         let verdict =
-                            classify(state, side, before, || Ok::<_, ()>(beyond)).unwrap();
+                            classify_tail(state, side, before, || Ok::<_, ()>(beyond)).unwrap();
                         assert_eq!(verdict, hit[0].1, "{state:?} {side:?} {before:?} {beyond:?}");
                     }
                 }

@@ -19,7 +19,7 @@ use std::sync::atomic::Ordering;
 
 use super::codec::{EntryHeader, PayloadKind};
 use super::tables::{EntryLocation, Replicas};
-use super::{LockedLogs, ReplicatedLog, for_each_effect, read_ahead};
+use super::{ReplicatedLog, ReplicatedLogsGuard, for_each_write_record, read_ahead};
 use crate::error::Result;
 use crate::ids::{EntryId, EntryIndex};
 use crate::log::Segment;
@@ -29,7 +29,7 @@ use crate::ordered::{LOOKUP_BATCH_SIZE, PathHint, RecordContent};
 use crate::reclaim::{Guard, pin};
 use crate::record::RecordKind;
 use crate::store::contents::StoreContents;
-use crate::store::previous;
+use crate::store::write::previous;
 
 /// Number of entries to apply before yielding to waiting writers.
 const APPLY_BATCH_SIZE: usize = 64;
@@ -66,13 +66,13 @@ impl PendingEffects {
             }
             if contents.segments.memory.is_exceeded() {
                 // Submit all disk reads together, so that they run in parallel.
-                wanted
-                    .iter()
-                    .for_each(|(keyspace, _, key)| contents.request_if_cold(keyspace, key, guard));
+                wanted.iter().for_each(|(keyspace, _, key)| {
+                    contents.record_cache_misses_for_key(keyspace, key, guard)
+                });
                 CacheMisses::take().fetch(&contents.segments);
             }
             contents.prefetch(wanted.iter().copied(), guard);
-            previous::find_batch(contents, guard, &wanted, &mut found)?;
+            previous::find_previous_records(contents, guard, &wanted, &mut found)?;
             let looked_up = changes.iter_mut().filter(|(_, change)| !change.is_blind);
             for ((_, change), previous) in looked_up.zip(found.drain(..)) {
                 (change.old, change.way) = (previous.record, previous.way);
@@ -90,7 +90,7 @@ impl ReplicatedLog {
     /// # Errors
     /// Returns [`Error::NoReplica`](crate::Error::NoReplica) if the replica has been removed. Also
     /// fails if an entry, or a record that may belong to one of its keys, cannot be read, in which
-    /// case [`has_hidden_keys`](crate::KvStore::has_hidden_keys) becomes true. All earlier entries
+    /// case [`has_unreadable_keys`](crate::KvStore::has_unreadable_keys) becomes true. All earlier entries
     /// remain applied, and the call can be retried.
     pub fn apply(&self, up_to: EntryIndex) -> Result<()> {
         let core = self.store.core();
@@ -147,7 +147,8 @@ impl ReplicatedLog {
         let core = self.store.core();
         // Holding the appender lock ensures that a checkpoint sees the entries as applied in either
         // all segments or none.
-        let mut logs = LockedLogs::new(&core.contents, core.log_end.lock(), &core.replicas);
+        let mut logs =
+            ReplicatedLogsGuard::new(&core.contents, core.log_end.lock(), &core.replicas);
         logs.tables.mark_applied(self.shard, places);
         let log = logs.tables.replica(self.shard)?;
         log.applied = Some(last.id);
@@ -168,7 +169,7 @@ impl ReplicatedLog {
             config = carries_config.then(|| record.value.to_vec());
         })?;
         let mut gathered = PendingEffects::default();
-        let shown = for_each_effect(place, |record, offset, length| {
+        let shown = for_each_write_record(place, |record, offset, length| {
             let change = Change {
                 keyspace: record.keyspace,
                 hash: core.contents.hash(record.key),
@@ -192,7 +193,7 @@ impl ReplicatedLog {
     }
 }
 
-impl LockedLogs<'_> {
+impl ReplicatedLogsGuard<'_> {
     /// Updates the applied offset of each given segment, and the applied sequence number of the
     /// whole log.
     pub(super) fn update_applied_offsets<'a>(
@@ -201,7 +202,7 @@ impl LockedLogs<'_> {
     ) {
         let mut seen = BTreeSet::new();
         for segment in segments.filter(|segment| seen.insert(segment.id)) {
-            segment.set_applied_offset(self.tables.applied_end(segment.id, segment.end()));
+            segment.set_applied_offset(self.tables.applied_end_offset(segment.id, segment.end()));
         }
         let last = self.contents.segments.last_sequence();
         self.contents.segments.set_applied_sequence(self.tables.applied_sequence(last));

@@ -137,7 +137,7 @@ impl ReplicaMetadata {
     /// Takes the vote and log position that a future replica of the shard must inherit when this
     /// one is removed. `last` is this replica's last entry, and `until` is the last sequence number
     /// in the physical log.
-    pub fn take_state_for_successor(
+    pub fn take_state_for_next_replica(
         &mut self,
         last: Option<EntryId>,
         until: Sequence,

@@ -5,14 +5,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::codec::{self, EntryHeader, PayloadKind, ReplicaMetadata, TruncatedRange};
 use super::tables::EntryLocation;
-use super::write::{LockedLogs, RecordDraft, WrittenBatch, write};
-use super::{NewEntry, Payload, ReplicatedLog, ResetWrites};
+use super::write::{RecordDraft, ReplicatedLogsGuard, WrittenBatch, write};
+use super::{LogResetWrites, NewEntry, Payload, ReplicatedLog};
 use crate::error::Result;
 use crate::ids::{EntryId, EntryIndex, Sequence, ShardId};
 use crate::limits::MAX_CONFIG_LENGTH;
 use crate::log::reserve::SpaceClaim;
-use crate::log::{Effect, Operation, Segments};
-use crate::store::deadline::ReusedValues;
+use crate::log::{Operation, Segments, WriteEffect};
+use crate::store::write::deadline::ReusedValues;
 
 impl ReplicatedLog {
     /// Appends entries with consecutive indexes. They are readable immediately, and become durable
@@ -40,7 +40,7 @@ impl ReplicatedLog {
         }
         // Look up the keys' current values before taking the lock, because this may read from disk.
         let held = |entry: &NewEntry<'_>| match entry.payload {
-            Payload::Effects(batch) => core.writer.hold_values(batch.operations()),
+            Payload::Effects(batch) => core.writer.hold_reusable_values(batch.operations()),
             Payload::NoOp | Payload::Config(_) => ReusedValues::default(),
         };
         let mut values: Vec<ReusedValues> = entries.iter().map(held).collect();
@@ -48,13 +48,13 @@ impl ReplicatedLog {
         core.compactor.retry_if_disk_full(
             || SpaceClaim::Remove,
             || {
-                LockedLogs::with_locked(core, |logs| {
+                ReplicatedLogsGuard::with_lock(core, |logs| {
                     for entry in &entries[appended..] {
                         let values = &mut values[appended];
                         logs.append_entry(self.shard, entry, values, &core.writer.user_bytes)?;
                         appended += 1;
                     }
-                    logs.ensure_states_in_active_segment();
+                    logs.ensure_shard_states_written();
                     Ok(())
                 })
             },
@@ -66,7 +66,7 @@ impl ReplicatedLog {
     ///
     /// # Errors
     /// Returns [`Error::NoReplica`](crate::Error::NoReplica) if the replica has been removed.
-    pub fn save_committed(&self, id: EntryId) -> Result<()> {
+    pub fn save_commit_index(&self, id: EntryId) -> Result<()> {
         let mut tables = self.store.core().replicas.lock();
         let state = &mut tables.replica(self.shard)?.state;
         if state.committed.is_none_or(|old| old.index < id.index) {
@@ -79,16 +79,16 @@ impl ReplicatedLog {
     /// log is empty, `base` counts as applied and purged, and `config` is the current
     /// configuration.
     pub fn reset(&self, base: EntryId, config: Option<(EntryId, &[u8])>) -> Result<()> {
-        self.reset_with(base, config, &ResetWrites::default())
+        self.reset_with_writes(base, config, &LogResetWrites::default())
     }
 
     /// Resets the log like [`reset`](ReplicatedLog::reset) and atomically applies `writes`. After a
     /// crash, either both or neither have taken effect.
-    pub fn reset_with(
+    pub fn reset_with_writes(
         &self,
         base: EntryId,
         config: Option<(EntryId, &[u8])>,
-        writes: &ResetWrites,
+        writes: &LogResetWrites,
     ) -> Result<()> {
         let core = self.store.core();
         if let Some((_, bytes)) = config {
@@ -101,7 +101,7 @@ impl ReplicatedLog {
             state.committed = Some(base);
             state.config = config;
         };
-        LockedLogs::with_locked(core, |logs| logs.clear_entries(self.shard, writes, reset))?;
+        ReplicatedLogsGuard::with_lock(core, |logs| logs.clear_entries(self.shard, writes, reset))?;
         if let Some(log) = core.replicas.lock().shards.get_mut(&self.shard) {
             log.applied = Some(base);
         }
@@ -109,7 +109,7 @@ impl ReplicatedLog {
     }
 }
 
-impl LockedLogs<'_> {
+impl ReplicatedLogsGuard<'_> {
     fn append_entry(
         &mut self,
         shard: ShardId,
@@ -139,12 +139,12 @@ impl LockedLogs<'_> {
             write(&mut self.appender, &records)?;
         if let Payload::Effects(batch) = entry.payload {
             let expires = |operation: &Operation<'_>| {
-                matches!(operation.effect, Effect::Set { expires_at: Some(_), .. })
+                matches!(operation.effect, WriteEffect::Set { expires_at: Some(_), .. })
             };
-            segment.add_expiring(batch.operations().filter(expires).count() as u64);
+            segment.add_expiring_records(batch.operations().filter(expires).count() as u64);
         }
         let values = (!values.is_empty()).then(|| {
-            segment.mark_has_deadlines();
+            segment.set_has_deadline_records();
             Arc::new(std::mem::take(values))
         });
         let id = entry.id;
@@ -161,7 +161,8 @@ impl LockedLogs<'_> {
         last: Option<EntryIndex>,
     ) -> Result<()> {
         let log = self.tables.replica(shard)?;
-        let kept = last.map_or(0, |last| log.count_before(EntryIndex(last.0.saturating_add(1))));
+        let kept =
+            last.map_or(0, |last| log.count_entries_before(EntryIndex(last.0.saturating_add(1))));
         let Some(first) = log.entries.get(kept) else { return Ok(()) };
         let applied = log.applied.is_some_and(|applied| applied.index >= first.id.index);
         assert!(!applied, "what is applied is committed, and is never truncated");
@@ -197,21 +198,22 @@ impl LockedLogs<'_> {
     pub(super) fn clear_entries(
         &mut self,
         shard: ShardId,
-        writes: &ResetWrites,
+        writes: &LogResetWrites,
         change: impl FnOnce(&mut ReplicaMetadata, Option<EntryId>),
     ) -> Result<()> {
         let log = self.tables.replica(shard)?;
         let mut state = log.state.clone();
-        let kept = log.count_applied();
+        let kept = log.applied_entry_count();
         if let Some(first) = log.entries.get(kept) {
             state.dead.push(dead_from(&self.contents.segments, first.first));
         }
         let last_applied = log.entries.get(kept.wrapping_sub(1)).map(|place| place.id.index);
         change(&mut state, log.last());
         let mut states = vec![(shard, state)];
-        let left = |other: &ShardId| Some((*other, self.tables.leftover_state(*other)?));
+        let left =
+            |other: &ShardId| Some((*other, self.tables.metadata_for_leftover_keys(*other)?));
         states.extend(writes.left_behind.iter().filter_map(left));
-        self.write_states_and_effects(states, &writes.effects)?;
+        self.write_shard_states_with_batch(states, &writes.effects)?;
         self.drop_entries(shard, kept);
         if let Some(index) = last_applied {
             self.tables.drop_entries_through(shard, index);

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use super::codec::PayloadKind;
 use crate::ids::{EntryId, EntryIndex, Sequence};
 use crate::log::Segment;
-use crate::store::deadline::ReusedValues;
+use crate::store::write::deadline::ReusedValues;
 
 /// Maximum number of entries in a run.
 const RUN_LENGTH: usize = 1024;
@@ -47,7 +47,7 @@ pub struct EntryLocation {
 
 impl EntryLocation {
     /// Returns the total length in bytes of the entry's records and the values that they point to.
-    pub fn read_length(&self) -> u64 {
+    pub fn total_read_bytes(&self) -> u64 {
         let values = self.values.iter().flat_map(|values| values.iter());
         self.length + values.map(|value| value.place.length).sum::<u64>()
     }
@@ -134,7 +134,7 @@ impl Run {
     /// Returns the total size in bytes of all entries before item `number`, including the values
     /// that they point to.
     fn bytes_until(&self, number: usize) -> u64 {
-        let values = self.head.read_length() - self.head.length;
+        let values = self.head.total_read_bytes() - self.head.length;
         let lengths = self.items[..number].iter().map(|item| u64::from(item.length) + values);
         self.bytes_before + lengths.sum::<u64>()
     }
@@ -202,8 +202,8 @@ impl EntryLocations {
         self.runs.back().map_or(0, |run| run.bytes_until(run.items.len()))
     }
 
-    /// Returns the sum of [`EntryLocation::read_length`] over the entries at `position` and later.
-    pub fn bytes_from(&self, position: usize) -> u64 {
+    /// Returns the sum of [`EntryLocation::total_read_bytes`] over the entries at `position` and later.
+    pub fn total_bytes_from(&self, position: usize) -> u64 {
         self.find(position).map_or(0, |(run, number)| self.all_bytes() - run.bytes_until(number))
     }
 

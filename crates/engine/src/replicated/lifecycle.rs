@@ -1,16 +1,16 @@
 //! Creates, splits and removes the replicated log of a shard.
 
-use super::ResetWrites;
+use super::LogResetWrites;
 use super::codec::{ReplicaMetadata, ReplicaPresence};
 use super::tables::ReplicaTables;
-use super::write::{LockedLogs, RecordDraft, write};
+use super::write::{RecordDraft, ReplicatedLogsGuard, write};
 use crate::error::Result;
 use crate::ids::{EntryId, EntryIndex, ShardId, Term};
 
 impl ReplicaTables {
     /// Returns the state to store for a shard that may have leftover keys on this node, or `None`
     /// if the shard has a replica here.
-    pub(super) fn leftover_state(&self, shard: ShardId) -> Option<ReplicaMetadata> {
+    pub(super) fn metadata_for_leftover_keys(&self, shard: ShardId) -> Option<ReplicaMetadata> {
         let log = self.shards.get(&shard);
         let state = || log.map(|log| log.state.clone()).unwrap_or_default();
         let has_none = !log.is_some_and(|log| log.has_local_replica());
@@ -18,7 +18,7 @@ impl ReplicaTables {
     }
 }
 
-impl LockedLogs<'_> {
+impl ReplicatedLogsGuard<'_> {
     /// Creates a replica of `shard` if there is none.
     pub(super) fn ensure_replica(&mut self, shard: ShardId) -> Result<()> {
         if self.tables.shards.get(&shard).is_some_and(|log| log.has_local_replica()) {
@@ -59,37 +59,37 @@ impl LockedLogs<'_> {
         let record =
             |shard, state: &ReplicaMetadata| RecordDraft::State { shard, value: state.encode() };
         let written = write(&mut self.appender, &[record(shard, &old), record(into, &new)])?;
-        self.record_states_written(&written);
+        self.track_state_records(&written);
         self.tables.shards.entry(shard).or_default().state = old;
         let log = self.tables.shards.entry(into).or_default();
         log.state = new;
         log.applied = Some(base);
-        self.ensure_states_in_active_segment();
+        self.ensure_shard_states_written();
         Ok(())
     }
 
     pub(super) fn remove_replica(&mut self, shard: ShardId) -> Result<()> {
         let until = self.contents.segments.last_sequence();
-        self.clear_entries(shard, &ResetWrites::default(), |state, last| {
+        self.clear_entries(shard, &LogResetWrites::default(), |state, last| {
             // The commit index is kept, so that applied entries stay applied after recovery.
             *state = ReplicaMetadata {
                 presence: ReplicaPresence::Gone,
                 dead: std::mem::take(&mut state.dead),
                 committed: state.committed,
-                pledge: Some(state.take_state_for_successor(last, until)),
+                pledge: Some(state.take_state_for_next_replica(last, until)),
                 ..ReplicaMetadata::default()
             };
         })
     }
 
-    pub(super) fn record_leftover_keys(&mut self, shard: ShardId) -> Result<()> {
-        match self.tables.leftover_state(shard) {
+    pub(super) fn mark_has_leftover_keys(&mut self, shard: ShardId) -> Result<()> {
+        match self.tables.metadata_for_leftover_keys(shard) {
             Some(state) => self.write_state(shard, state),
             None => Ok(()),
         }
     }
 
-    pub(super) fn record_keys_cleared(&mut self, shard: ShardId) -> Result<()> {
+    pub(super) fn mark_leftover_keys_cleared(&mut self, shard: ShardId) -> Result<()> {
         let gone = self.tables.shards.get(&shard).map(|log| log.state.clone());
         let Some(state) = gone.filter(|state| state.presence == ReplicaPresence::Gone) else {
             return Ok(());

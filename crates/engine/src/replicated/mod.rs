@@ -44,16 +44,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::error::{Error, Result};
 use crate::ids::{EntryId, EntryIndex, ShardId};
-use crate::log::Effect;
+use crate::log::WriteEffect;
 use crate::manifest::SegmentRole;
 use crate::reclaim::pin;
 use crate::record::{RecordKind, ValuePointer};
 use crate::store::KvStore;
-use crate::store::batch::WriteBatch;
+use crate::store::write::batch::WriteBatch;
 pub use codec::PriorReplicaState;
 use codec::{EntryHeader, PayloadKind, ReplicaPresence};
 use tables::EntryLocation;
-pub use write::{LockedLogs, check_effects};
+pub use write::{ReplicatedLogsGuard, check_batch_fits_entry};
 
 /// The payload of an entry to be appended to a replicated log.
 #[derive(Clone, Copy, Debug)]
@@ -95,9 +95,9 @@ pub struct LoggedEntry {
     pub payload: LoggedPayload,
 }
 
-/// Additional changes to write atomically with a log [reset](ReplicatedLog::reset_with).
+/// Additional changes to write atomically with a log [reset](ReplicatedLog::reset_with_writes).
 #[derive(Clone, Debug, Default)]
-pub struct ResetWrites {
+pub struct LogResetWrites {
     /// Writes that become visible immediately, without going through a log entry.
     pub effects: WriteBatch,
     /// Shards that have no replica on this node but may have keys stored here.
@@ -142,7 +142,7 @@ impl KvStore {
     /// logs with [`append`](KvStore::append) and [`apply`](KvStore::apply), which assume that
     /// nothing else writes to the store.
     pub fn create_replica(&self, shard: ShardId) -> Result<ReplicatedLog> {
-        LockedLogs::with_locked(self.core(), |logs| logs.ensure_replica(shard))?;
+        ReplicatedLogsGuard::with_lock(self.core(), |logs| logs.ensure_replica(shard))?;
         Ok(ReplicatedLog { store: self.clone(), shard })
     }
 
@@ -159,7 +159,7 @@ impl KvStore {
 
     /// Returns whether the store has, or ever had, a replicated log.
     pub fn is_replicated(&self) -> bool {
-        self.core().replicas.in_use()
+        self.core().replicas.is_in_use()
     }
 
     /// Returns the shards whose replicas were removed from this node but which may still have keys
@@ -176,8 +176,8 @@ impl KvStore {
     ///
     /// # Errors
     /// Fails if the store is fenced or full.
-    pub fn record_leftover_keys(&self, shard: ShardId) -> Result<()> {
-        LockedLogs::with_locked(self.core(), |logs| logs.record_leftover_keys(shard))
+    pub fn mark_has_leftover_keys(&self, shard: ShardId) -> Result<()> {
+        ReplicatedLogsGuard::with_lock(self.core(), |logs| logs.mark_has_leftover_keys(shard))
     }
 
     /// Records that all keys left over from a removed replica of `shard` have been deleted. Does
@@ -185,8 +185,8 @@ impl KvStore {
     ///
     /// # Errors
     /// Fails if the store is fenced or full.
-    pub fn record_keys_cleared(&self, shard: ShardId) -> Result<()> {
-        LockedLogs::with_locked(self.core(), |logs| logs.record_keys_cleared(shard))
+    pub fn mark_leftover_keys_cleared(&self, shard: ShardId) -> Result<()> {
+        ReplicatedLogsGuard::with_lock(self.core(), |logs| logs.mark_leftover_keys_cleared(shard))
     }
 
     /// Creates the replicated log for `into`, a shard split off from `shard`. Call this after
@@ -199,12 +199,12 @@ impl KvStore {
     /// `shard` has applied so far is committed.
     pub fn split_replica(&self, shard: ShardId, into: ShardId, config: &[u8]) -> Result<()> {
         codec::check_length("configuration", config.len(), crate::limits::MAX_CONFIG_LENGTH)?;
-        LockedLogs::with_locked(self.core(), |logs| logs.split_replica(shard, into, config))
+        ReplicatedLogsGuard::with_lock(self.core(), |logs| logs.split_replica(shard, into, config))
     }
 
     /// Returns, for each replicated log, the last retained entry that is more than `bytes` before
     /// the end of the physical log. Such entries prevent their segments from being compacted.
-    pub fn last_entries_beyond_distance(&self, bytes: u64) -> BTreeMap<ShardId, EntryIndex> {
+    pub fn purge_points_for_retention(&self, bytes: u64) -> BTreeMap<ShardId, EntryIndex> {
         let core = self.core();
         let mut logs = core.contents.segments.all();
         logs.retain(|segment| segment.role == SegmentRole::Log);
@@ -266,8 +266,8 @@ impl ReplicatedLog {
     /// [`append`](ReplicatedLog::append).
     pub fn save_vote(&self, vote: &[u8]) -> Result<()> {
         codec::check_length("vote", vote.len(), crate::limits::MAX_VOTE_LENGTH)?;
-        LockedLogs::with_locked(self.store.core(), |logs| {
-            logs.change_state(self.shard, |state| state.vote = vote.to_vec())
+        ReplicatedLogsGuard::with_lock(self.store.core(), |logs| {
+            logs.update_shard_state(self.shard, |state| state.vote = vote.to_vec())
         })
     }
 
@@ -277,7 +277,9 @@ impl ReplicatedLog {
     /// # Panics
     /// Panics if any of the removed entries has been applied.
     pub fn truncate_after(&self, last: Option<EntryIndex>) -> Result<()> {
-        LockedLogs::with_locked(self.store.core(), |logs| logs.truncate_entries(self.shard, last))
+        ReplicatedLogsGuard::with_lock(self.store.core(), |logs| {
+            logs.truncate_entries(self.shard, last)
+        })
     }
 
     /// Discards the entries up to and including `up_to`, so that they can no longer be read. Their
@@ -286,14 +288,16 @@ impl ReplicatedLog {
     /// # Panics
     /// Panics if any of the entries has not been applied.
     pub fn purge(&self, up_to: EntryId) -> Result<()> {
-        LockedLogs::with_locked(self.store.core(), |logs| logs.purge_entries(self.shard, up_to))
+        ReplicatedLogsGuard::with_lock(self.store.core(), |logs| {
+            logs.purge_entries(self.shard, up_to)
+        })
     }
 
     /// Returns the ID of the entry at `index`, or `None` if it does not exist or has been purged.
     ///
     /// # Errors
     /// Returns [`Error::NoReplica`] if the replica has been removed.
-    pub fn id_at(&self, index: EntryIndex) -> Result<Option<EntryId>> {
+    pub fn entry_id_at(&self, index: EntryIndex) -> Result<Option<EntryId>> {
         let mut tables = self.store.core().replicas.lock();
         let log = tables.replica(self.shard)?;
         Ok(log.place(index).map(|place| place.id))
@@ -313,8 +317,8 @@ impl ReplicatedLog {
             let mut tables = core.replicas.lock();
             let log = tables.replica(self.shard)?;
             let fits = |place: &EntryLocation| {
-                bytes += place.read_length();
-                bytes <= max_bytes || bytes == place.read_length()
+                bytes += place.total_read_bytes();
+                bytes <= max_bytes || bytes == place.total_read_bytes()
             };
             log.places(indexes.start, indexes.end).take_while(fits).collect()
         };
@@ -327,10 +331,10 @@ impl ReplicatedLog {
     ///
     /// # Errors
     /// Returns [`Error::NoReplica`] if the replica has been removed.
-    pub fn bytes_from(&self, index: EntryIndex) -> Result<u64> {
+    pub fn total_bytes_from(&self, index: EntryIndex) -> Result<u64> {
         let mut tables = self.store.core().replicas.lock();
         let log = tables.replica(self.shard)?;
-        Ok(log.entries.bytes_from(log.count_before(index)))
+        Ok(log.entries.total_bytes_from(log.count_entries_before(index)))
     }
 
     /// Checks that `effects` could be applied to the index.
@@ -338,7 +342,7 @@ impl ReplicatedLog {
     /// # Errors
     /// Fails if an existing record that may belong to one of the keys cannot be read.
     pub fn check(&self, effects: &WriteBatch) -> Result<()> {
-        self.store.core().writer.check_keys(&effects.to_vec())
+        self.store.core().writer.check_keys_readable(&effects.to_vec())
     }
 
     /// Checks that this node's indexes have capacity for the keys that `effects` would add. The
@@ -353,7 +357,7 @@ impl ReplicatedLog {
     /// Removes this log, so that the node no longer has a replica of the shard. The shard's keys
     /// are not deleted.
     pub fn remove_replica(&self) -> Result<()> {
-        LockedLogs::with_locked(self.store.core(), |logs| logs.remove_replica(self.shard))
+        ReplicatedLogsGuard::with_lock(self.store.core(), |logs| logs.remove_replica(self.shard))
     }
 }
 
@@ -391,18 +395,18 @@ pub(crate) fn read_entry(place: &EntryLocation) -> Result<LoggedEntry> {
         PayloadKind::Config => LoggedPayload::Config(config),
         PayloadKind::Effects => {
             let mut batch = WriteBatch::new();
-            for_each_effect(place, |record, _, _| {
+            for_each_write_record(place, |record, _, _| {
                 batch.in_keyspace(record.keyspace);
                 let tag = record.tag;
                 let expires_at = record.expires_at;
                 if let Some(value) = ValuePointer::of(record) {
                     let value = &read_value(place, value)?;
-                    batch.push(record.key, Effect::Set { value, tag, expires_at });
+                    batch.push(record.key, WriteEffect::Set { value, tag, expires_at });
                     return Ok(());
                 }
                 let effect = match record.kind {
-                    RecordKind::Set => Effect::Set { value: record.value, tag, expires_at },
-                    _ => Effect::Remove,
+                    RecordKind::Set => WriteEffect::Set { value: record.value, tag, expires_at },
+                    _ => WriteEffect::Remove,
                 };
                 batch.push(record.key, effect);
                 Ok(())
@@ -431,7 +435,7 @@ fn read_value(entry: &EntryLocation, place: ValuePointer) -> Result<Vec<u8>> {
 ///
 /// # Errors
 /// Fails if a record cannot be read or if `show` fails.
-pub fn for_each_effect(
+pub fn for_each_write_record(
     place: &EntryLocation,
     mut show: impl FnMut(&crate::record::Record<'_>, u64, u64) -> Result<()>,
 ) -> Result<()> {

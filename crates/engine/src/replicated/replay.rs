@@ -84,10 +84,10 @@ impl FoundLog {
             let gone = gone(place);
             if gone && *coverage == CheckpointCoverage::Unknown {
                 if took_effect(place) {
-                    place.segment.add_stale(place.header);
+                    place.segment.add_stale_bytes(place.header);
                     due.push(place.clone());
                 } else {
-                    place.segment.add_stale(place.length);
+                    place.segment.add_stale_bytes(place.length);
                 }
             }
             !gone
@@ -194,7 +194,7 @@ impl ReplayedLogs {
     }
 
     /// Returns the committed entries that remain to be applied once the whole log has been read.
-    pub fn take_remaining_committed(&mut self) -> Vec<EntryLocation> {
+    pub fn take_committed_entries(&mut self) -> Vec<EntryLocation> {
         let logs = self.logs.values_mut();
         logs.flat_map(|log| {
             log.infer_commit_from_checkpoint();

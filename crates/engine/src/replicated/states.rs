@@ -4,22 +4,22 @@
 use std::sync::Arc;
 
 use super::codec::{ReplicaMetadata, TruncatedRange};
-use super::write::{LockedLogs, RecordDraft, WrittenBatch, write};
+use super::write::{RecordDraft, ReplicatedLogsGuard, WrittenBatch, write};
 use crate::error::Result;
 use crate::ids::{Sequence, ShardId};
-use crate::log::append::{RecordPlacement, batch_claim};
+use crate::log::append::{RecordPlacement, space_claim_for_batch};
 use crate::log::commit::Change;
-use crate::log::{Effect, Operation, Segment};
+use crate::log::{Operation, Segment, WriteEffect};
 use crate::manifest::SegmentRole;
 use crate::ordered::{PathHint, RecordContent};
 use crate::reclaim::pin;
 use crate::record::RecordKind;
-use crate::store::batch::WriteBatch;
-use crate::store::deadline::DeadlineDraft;
+use crate::store::write::batch::WriteBatch;
+use crate::store::write::deadline::PendingLogOperation;
 
-impl LockedLogs<'_> {
+impl ReplicatedLogsGuard<'_> {
     /// Applies `change` to the state of `shard` and appends the result to the log.
-    pub(super) fn change_state(
+    pub(super) fn update_shard_state(
         &mut self,
         shard: ShardId,
         change: impl FnOnce(&mut ReplicaMetadata),
@@ -32,12 +32,12 @@ impl LockedLogs<'_> {
     /// Writes a shard's new state. If the active segment does not yet contain the states of all
     /// shards, writes those too.
     pub(super) fn write_state(&mut self, shard: ShardId, state: ReplicaMetadata) -> Result<()> {
-        self.write_states_and_effects(vec![(shard, state)], &WriteBatch::default())
+        self.write_shard_states_with_batch(vec![(shard, state)], &WriteBatch::default())
     }
 
     /// Atomically appends new shard states together with key writes that are not part of any
     /// replicated log entry. The writes are visible in the index when this returns.
-    pub(super) fn write_states_and_effects(
+    pub(super) fn write_shard_states_with_batch(
         &mut self,
         states: Vec<(ShardId, ReplicaMetadata)>,
         effects: &WriteBatch,
@@ -49,71 +49,78 @@ impl LockedLogs<'_> {
         let mut records: Vec<RecordDraft<'_>> = states.iter().map(record).collect();
         let operations = effects.operations();
         let effect = |operation| {
-            let draft = DeadlineDraft::new(operation, None);
+            let draft = PendingLogOperation::new(operation, None);
             RecordDraft::Effect { shard: ShardId(0), draft }
         };
         records.extend(operations.clone().map(effect));
         let mut written = None;
         let mut changes = Vec::new();
-        self.appender.append(&records, batch_claim(&records), |number, segment, placed| {
-            let RecordPlacement { offset, length, sequence } = placed;
-            if let Some(effect) = number.checked_sub(states.len()) {
-                let Operation { keyspace, key, effect } = effects.operation(effect);
-                let kind =
-                    if effect == Effect::Remove { RecordKind::Remove } else { RecordKind::Set };
-                let hash = self.contents.hash(key);
-                let location = segment.location(offset);
-                let old = None;
-                let way = PathHint::UNKNOWN;
-                let change = Change {
-                    keyspace,
-                    hash,
-                    location,
-                    length,
-                    sequence,
-                    kind,
-                    content: RecordContent::from_effect(kind, effect),
-                    old,
-                    way,
-                    is_blind: false,
-                };
-                changes.push(change);
-            } else {
-                let new = WrittenBatch {
-                    segment: Arc::clone(segment),
-                    first: sequence,
-                    offset,
-                    header: length,
-                    length: 0,
-                };
-                written.get_or_insert(new).length += length;
-            }
-        })?;
+        self.appender.append(
+            &records,
+            space_claim_for_batch(&records),
+            |number, segment, placed| {
+                let RecordPlacement { offset, length, sequence } = placed;
+                if let Some(effect) = number.checked_sub(states.len()) {
+                    let Operation { keyspace, key, effect } = effects.operation(effect);
+                    let kind = if effect == WriteEffect::Remove {
+                        RecordKind::Remove
+                    } else {
+                        RecordKind::Set
+                    };
+                    let hash = self.contents.hash(key);
+                    let location = segment.location(offset);
+                    let old = None;
+                    let way = PathHint::UNKNOWN;
+                    let change = Change {
+                        keyspace,
+                        hash,
+                        location,
+                        length,
+                        sequence,
+                        kind,
+                        content: RecordContent::from_effect(kind, effect),
+                        old,
+                        way,
+                        is_blind: false,
+                    };
+                    changes.push(change);
+                } else {
+                    let new = WrittenBatch {
+                        segment: Arc::clone(segment),
+                        first: sequence,
+                        offset,
+                        header: length,
+                        length: 0,
+                    };
+                    written.get_or_insert(new).length += length;
+                }
+            },
+        )?;
         let keys = operations.map(|operation| operation.key);
         self.contents
             .apply(keys.zip(changes.iter().copied()), &pin())
             .inspect_err(|error| self.contents.segments.fence.raise(error))?;
-        self.record_states_written(&written.expect("there is a state"));
+        self.track_state_records(&written.expect("there is a state"));
         for (shard, state) in states {
             self.tables.shards.entry(shard).or_default().state = state;
         }
-        self.ensure_states_in_active_segment();
+        self.ensure_shard_states_written();
         Ok(())
     }
 
     /// Ensures that the active segment contains the state of every shard, which makes older state
     /// records obsolete.
-    pub fn ensure_states_in_active_segment(&mut self) {
+    pub fn ensure_shard_states_written(&mut self) {
         let active = self.appender.active_segment().map(|segment| segment.id);
         if self.tables.states_from != active {
             // A failure, such as a full disk, can be ignored. The next write retries, and no
             // segment is removed until it succeeds.
-            let _ = self.write_states();
+            let _ = self.write_all_shard_states();
         }
     }
 
     /// Writes the state of every shard, so that recovery finds the current commit indexes.
-    pub fn write_states(&mut self) -> Result<()> {
+    pub fn write_all_shard_states(&mut self) -> Result<()> {
         self.forget_dead();
         let state = |(shard, log): (&ShardId, &super::tables::ShardLog)| RecordDraft::State {
             shard: *shard,
@@ -125,16 +132,16 @@ impl LockedLogs<'_> {
             return Ok(());
         }
         let written = write(&mut self.appender, &records)?;
-        self.record_states_written(&written);
+        self.track_state_records(&written);
         self.tables.states_from = Some(written.segment.id);
         self.tables.has_unstored_commits = false;
         Ok(())
     }
 
-    pub(super) fn record_states_written(&mut self, written: &WrittenBatch) {
+    pub(super) fn track_state_records(&mut self, written: &WrittenBatch) {
         // Count state records as stale immediately. Only the newest ones matter, so compaction
         // never needs to copy them.
-        written.segment.add_stale(written.length);
+        written.segment.add_stale_bytes(written.length);
         self.tables.newest_state =
             Some((Arc::clone(&written.segment), written.offset + written.length));
         self.update_applied_offsets(std::iter::once(&written.segment));

@@ -61,14 +61,14 @@ impl ShardLog {
     }
 
     /// Returns the number of retained entries before `index`.
-    pub fn count_before(&self, index: EntryIndex) -> usize {
+    pub fn count_entries_before(&self, index: EntryIndex) -> usize {
         let first = self.entries.first_id().map_or(0, |id| id.index.0);
         index.0.saturating_sub(first).min(self.entries.count() as u64) as usize
     }
 
     /// Returns the number of retained entries that have been applied.
-    pub fn count_applied(&self) -> usize {
-        self.applied.map_or(0, |applied| self.count_before(applied.index.next()))
+    pub fn applied_entry_count(&self) -> usize {
+        self.applied.map_or(0, |applied| self.count_entries_before(applied.index.next()))
     }
 
     /// Iterates over the locations of the entries with indexes in `from..to`.
@@ -77,7 +77,7 @@ impl ShardLog {
         from: EntryIndex,
         to: EntryIndex,
     ) -> impl DoubleEndedIterator<Item = EntryLocation> {
-        self.entries.range(self.count_before(from)..self.count_before(to))
+        self.entries.range(self.count_entries_before(from)..self.count_entries_before(to))
     }
 
     /// Returns the range of positions of this log's entries that are stored in the given segment.
@@ -135,9 +135,9 @@ impl ReplicaTables {
     /// Removes the entries up to and including `index`, and counts their header records as stale.
     pub fn drop_entries_through(&mut self, shard: ShardId, index: EntryIndex) {
         let log = self.shards.entry(shard).or_default();
-        log.entries.remove_first(log.count_before(index.next()), |place, count| {
+        log.entries.remove_first(log.count_entries_before(index.next()), |place, count| {
             place.segment.release_log_entries(count);
-            place.segment.add_stale(place.header * count);
+            place.segment.add_stale_bytes(place.header * count);
         });
     }
 
@@ -151,14 +151,14 @@ impl ReplicaTables {
         {
             self.pending.remove(&pending_key(&place));
             place.segment.release_log_entries(1);
-            place.segment.add_stale(place.length);
+            place.segment.add_stale_bytes(place.length);
             segments.insert(place.segment.id, place.segment);
         }
         segments.into_values().collect()
     }
 
     /// Returns the offset of the first unapplied entry in `segment`, or `end` if there is none.
-    pub fn applied_end(&self, segment: SegmentId, end: u64) -> u64 {
+    pub fn applied_end_offset(&self, segment: SegmentId, end: u64) -> u64 {
         let first = self.pending.range((segment, 0, Sequence(0))..).next();
         first.filter(|(of, ..)| *of == segment).map_or(end, |(_, offset, _)| *offset)
     }
@@ -189,7 +189,7 @@ impl Replicas {
     }
 
     /// Returns whether the store has, or ever had, a replicated log.
-    pub fn in_use(&self) -> bool {
+    pub fn is_in_use(&self) -> bool {
         self.in_use.load(Ordering::Acquire)
     }
 
@@ -204,23 +204,23 @@ impl Replicas {
 
     /// Returns the offset up to which `segment` has been applied to the index. Assumes that all of
     /// its records outside replicated entries have been applied.
-    pub fn applied_end(&self, segment: &Segment) -> u64 {
-        if !self.in_use() {
+    pub fn applied_end_offset(&self, segment: &Segment) -> u64 {
+        if !self.is_in_use() {
             return segment.end();
         }
         let tables = self.lock();
-        tables.applied_end(segment.id, segment.end())
+        tables.applied_end_offset(segment.id, segment.end())
     }
 
     /// Returns the sequence number up to which all records have been applied to the index. Records
     /// outside replicated entries must already be applied up to `last`.
     pub fn applied_sequence(&self, last: Sequence) -> Sequence {
-        if self.in_use() { self.lock().applied_sequence(last) } else { last }
+        if self.is_in_use() { self.lock().applied_sequence(last) } else { last }
     }
 
     /// Returns the segment that contains the oldest unapplied entry.
     pub fn first_unapplied_segment(&self) -> Option<SegmentId> {
-        if !self.in_use() {
+        if !self.is_in_use() {
             return None;
         }
         self.lock().pending.first().map(|(segment, ..)| *segment)
@@ -228,8 +228,8 @@ impl Replicas {
 
     /// Returns whether `segment` can be removed without losing the state of a replicated log, which
     /// requires that later segments durably store newer states for all shards.
-    pub fn has_newer_states_than(&self, segment: &Segment) -> bool {
-        if !self.in_use() || segment.role == SegmentRole::Survivors {
+    pub fn are_state_records_superseded(&self, segment: &Segment) -> bool {
+        if !self.is_in_use() || segment.role == SegmentRole::Survivors {
             return true;
         }
         let tables = self.lock();
@@ -258,11 +258,11 @@ impl Replicas {
     }
 
     /// Returns the entries in `segment` that have not been applied to the index.
-    pub fn unapplied_in(&self, segment: SegmentId) -> Vec<EntryLocation> {
+    pub fn unapplied_entries_in_segment(&self, segment: SegmentId) -> Vec<EntryLocation> {
         let tables = self.lock();
         let unapplied = tables.shards.values().flat_map(|log| {
             let here = log.positions_in(segment);
-            log.entries.range(here.start.max(log.count_applied())..here.end)
+            log.entries.range(here.start.max(log.applied_entry_count())..here.end)
         });
         unapplied.collect()
     }
@@ -270,7 +270,7 @@ impl Replicas {
     /// Returns whether recovery must read all of `segment` to rebuild the replicated logs, even if
     /// the checkpoint covers it.
     pub fn needs_full_replay(&self, segment: &Segment) -> bool {
-        if !self.in_use() || segment.role != SegmentRole::Log {
+        if !self.is_in_use() || segment.role != SegmentRole::Log {
             return false;
         }
         let from = self.lock().states_from;
@@ -279,6 +279,6 @@ impl Replicas {
 
     /// Returns whether the record of `shard` with this sequence number was truncated.
     pub fn is_truncated(&self, shard: ShardId, sequence: Sequence) -> bool {
-        self.in_use() && self.lock().is_truncated(shard, sequence)
+        self.is_in_use() && self.lock().is_truncated(shard, sequence)
     }
 }

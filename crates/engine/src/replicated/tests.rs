@@ -5,19 +5,19 @@ mod random;
 use std::path::Path;
 use std::sync::Arc;
 
-use super::{LoggedPayload, NewEntry, Payload, ReplicatedLog, check_effects};
+use super::{LoggedPayload, NewEntry, Payload, ReplicatedLog, check_batch_fits_entry};
 use crate::compaction::CompactionGoal;
 use crate::disk::sim::{CrashPlan, SimDisk};
 use crate::ids::{EntryId, EntryIndex, ShardId, Term, ValueTag};
 use crate::limits::MAX_SEGMENT_SIZE;
-use crate::log::{Effect, Segment};
+use crate::log::{Segment, WriteEffect};
 use crate::manifest::SegmentRole;
 use crate::options::{Durability, Options};
 use crate::store::KvStore;
-use crate::store::batch::WriteBatch;
+use crate::store::write::batch::WriteBatch;
 
 fn open(disk: &SimDisk) -> KvStore {
-    let options = Options::tiny().durability(Durability::Os).disk(Arc::new(disk.clone()));
+    let options = Options::tiny_for_tests().durability(Durability::Os).disk(Arc::new(disk.clone()));
     KvStore::open_with("/store", options).unwrap()
 }
 
@@ -112,7 +112,7 @@ fn a_key_stays_removed_while_another_shard_has_an_older_pending_entry() {
     let append = |index, batch: &WriteBatch| {
         goes_on.append(&[NewEntry { id: id(index), payload: Payload::Effects(batch) }]).unwrap();
         goes_on.apply(EntryIndex(index)).unwrap();
-        goes_on.save_committed(id(index)).unwrap();
+        goes_on.save_commit_index(id(index)).unwrap();
     };
     let mut batch = WriteBatch::new();
     batch.set("key", "removed later");
@@ -184,7 +184,7 @@ fn corruption_during_apply_stops_only_the_affected_log() {
         assert!(log.apply(EntryIndex(2)).unwrap_err().is_corruption());
         assert_eq!(log.state().unwrap().applied, Some(id(1)));
         assert_eq!(store.get("first").unwrap().as_deref(), Some(&b"1"[..]), "not half an entry");
-        assert!(store.has_hidden_keys());
+        assert!(store.has_unreadable_keys());
     }
     append(&other, 0, "fine");
     other.apply(EntryIndex(0)).unwrap();
@@ -238,7 +238,7 @@ fn remove_key_after_pending_entry(gap: Gap) {
     let mut write = |batch: &WriteBatch| {
         goes_on.append(&[NewEntry { id: id(next), payload: Payload::Effects(batch) }]).unwrap();
         goes_on.apply(EntryIndex(next)).unwrap();
-        goes_on.save_committed(id(next)).unwrap();
+        goes_on.save_commit_index(id(next)).unwrap();
         next += 1;
     };
     let mut fill = |name: &str| {
@@ -365,23 +365,23 @@ fn a_backup_includes_the_last_applied_entry() {
     log.append(&[NewEntry { id: id(0), payload: Payload::Effects(&batch) }]).unwrap();
     log.apply(EntryIndex(0)).unwrap();
     store.backup("/backup").unwrap();
-    let options = Options::tiny().disk(Arc::new(disk.clone()));
+    let options = Options::tiny_for_tests().disk(Arc::new(disk.clone()));
     let backup = KvStore::open_with("/backup", options).unwrap();
     assert_eq!(backup.get("key").unwrap().as_deref(), Some(&b"value"[..]));
 }
 
-/// Rejecting an entry at append time would stall the log, so `check_effects` must predict exactly
+/// Rejecting an entry at append time would stall the log, so `check_batch_fits_entry` must predict exactly
 /// which entries are accepted.
 #[test]
 fn check_effects_agrees_with_append() {
     let store = open(&SimDisk::new());
     let log = store.create_replica(ShardId(1)).unwrap();
     let large = vec![b'x'; MAX_SEGMENT_SIZE as usize];
-    let set = |value| Effect::Set { value, tag: ValueTag::PLAIN, expires_at: None };
+    let set = |value| WriteEffect::Set { value, tag: ValueTag::PLAIN, expires_at: None };
     let cases = [
         (vec![("a", set(&large))], true),
-        (vec![("b", Effect::Remove), ("a", set(&large))], true),
-        (vec![("a", set(&large)), ("b", Effect::Remove)], false),
+        (vec![("b", WriteEffect::Remove), ("a", set(&large))], true),
+        (vec![("a", set(&large)), ("b", WriteEffect::Remove)], false),
     ];
     for (index, (effects, is_taken)) in cases.into_iter().enumerate() {
         let mut batch = WriteBatch::new();
@@ -390,7 +390,10 @@ fn check_effects_agrees_with_append() {
         }
         let payload = Payload::Effects(&batch);
         let appended = log.append(&[NewEntry { id: id(index as u64), payload }]);
-        assert_eq!((check_effects(&batch).is_ok(), appended.is_ok()), (is_taken, is_taken));
+        assert_eq!(
+            (check_batch_fits_entry(&batch).is_ok(), appended.is_ok()),
+            (is_taken, is_taken)
+        );
     }
 }
 
@@ -398,7 +401,7 @@ fn check_effects_agrees_with_append() {
 fn a_long_log_takes_little_memory_also_after_a_restart() {
     const COUNT: u64 = 20_000;
     let open = |disk: &SimDisk| {
-        let options = Options::tiny().segment_size(512 << 10).durability(Durability::Os);
+        let options = Options::tiny_for_tests().segment_size(512 << 10).durability(Durability::Os);
         KvStore::open_with("/store", options.disk(Arc::new(disk.clone()))).unwrap()
     };
     let disk = SimDisk::new();
@@ -409,7 +412,7 @@ fn a_long_log_takes_little_memory_also_after_a_restart() {
         batch.set("key", index.to_le_bytes());
         log.append(&[NewEntry { id: id(index), payload: Payload::Effects(&batch) }]).unwrap();
     }
-    let length = log.bytes_from(EntryIndex(COUNT - 1)).unwrap();
+    let length = log.total_bytes_from(EntryIndex(COUNT - 1)).unwrap();
     log.apply(EntryIndex(15_000)).unwrap();
     log.purge(id(1_499)).unwrap();
     log.truncate_after(Some(EntryIndex(17_999))).unwrap();
@@ -418,7 +421,7 @@ fn a_long_log_takes_little_memory_also_after_a_restart() {
         let log = store.create_replica(ShardId(1)).unwrap();
         let entries = log.read(EntryIndex(0)..EntryIndex(COUNT), u64::MAX).unwrap();
         assert!(entries.iter().map(|entry| entry.id.index.0).eq(1_500..18_000));
-        let bytes = [0, 7_000, COUNT].map(|from| log.bytes_from(EntryIndex(from)).unwrap());
+        let bytes = [0, 7_000, COUNT].map(|from| log.total_bytes_from(EntryIndex(from)).unwrap());
         assert_eq!(bytes, [16_500 * length, 11_000 * length, 0]);
         assert!(store.entry_memory_by_shard()[&ShardId(1)] < 13 * 16_500);
         assert!(store.core().replicas.first_unapplied_segment().is_some());

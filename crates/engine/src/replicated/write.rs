@@ -8,19 +8,19 @@ use super::codec::{ENTRY_HEADER_LENGTH, STATE_KEY};
 use super::tables::{ReplicaTables, Replicas};
 use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, Sequence, ShardId, ValueTag};
-use crate::log::append::{Appendable, batch_claim, check_batch};
+use crate::log::append::{Appendable, check_batch_size, space_claim_for_batch};
 use crate::log::reserve::SpaceClaim;
 use crate::log::{Appender, Segment};
 use crate::record::{BatchPosition, Record, RecordKind, encoded_length};
-use crate::store::batch::WriteBatch;
 use crate::store::contents::StoreContents;
 use crate::store::core::StoreCore;
-use crate::store::deadline::DeadlineDraft;
+use crate::store::write::batch::WriteBatch;
+use crate::store::write::deadline::PendingLogOperation;
 
 /// A record to append to a replicated log.
 pub(super) enum RecordDraft<'a> {
     Header { shard: ShardId, key: [u8; ENTRY_HEADER_LENGTH], config: &'a [u8] },
-    Effect { shard: ShardId, draft: DeadlineDraft<'a> },
+    Effect { shard: ShardId, draft: PendingLogOperation<'a> },
     State { shard: ShardId, value: Vec<u8> },
 }
 
@@ -68,10 +68,10 @@ impl Appendable for RecordDraft<'_> {
 ///
 /// # Errors
 /// Returns [`Error::TooLarge`] if the batch does not fit.
-pub fn check_effects(batch: &WriteBatch) -> Result<()> {
+pub fn check_batch_fits_entry(batch: &WriteBatch) -> Result<()> {
     let header = encoded_length(ENTRY_HEADER_LENGTH, 0, None);
     let effects = batch.operations().map(|operation| operation.encoded_length());
-    check_batch(std::iter::once(header).chain(effects)).map(drop)
+    check_batch_size(std::iter::once(header).chain(effects)).map(drop)
 }
 
 /// The location of a newly appended batch in the log.
@@ -85,16 +85,18 @@ pub(super) struct WrittenBatch {
 
 pub(super) fn write(appender: &mut Appender, records: &[RecordDraft<'_>]) -> Result<WrittenBatch> {
     let mut written: Option<WrittenBatch> = None;
-    appender.append(records, batch_claim(records), |_, segment, placed| match &mut written {
-        Some(written) => written.length += placed.length,
-        None => {
-            written = Some(WrittenBatch {
-                segment: Arc::clone(segment),
-                first: placed.sequence,
-                offset: placed.offset,
-                header: placed.length,
-                length: placed.length,
-            });
+    appender.append(records, space_claim_for_batch(records), |_, segment, placed| {
+        match &mut written {
+            Some(written) => written.length += placed.length,
+            None => {
+                written = Some(WrittenBatch {
+                    segment: Arc::clone(segment),
+                    first: placed.sequence,
+                    offset: placed.offset,
+                    header: placed.length,
+                    length: placed.length,
+                });
+            }
         }
     })?;
     Ok(written.expect("a batch is not empty"))
@@ -110,7 +112,7 @@ impl ReplicaTables {
 
 /// A guard that locks both the log appender and the replica tables, so that they are updated
 /// atomically.
-pub struct LockedLogs<'a> {
+pub struct ReplicatedLogsGuard<'a> {
     pub(super) contents: &'a StoreContents,
     pub(super) replicas: &'a Replicas,
     // Fields are dropped in order, so the tables are unlocked before the appender.
@@ -118,30 +120,30 @@ pub struct LockedLogs<'a> {
     pub(super) appender: MutexGuard<'a, Appender>,
 }
 
-impl<'a> LockedLogs<'a> {
+impl<'a> ReplicatedLogsGuard<'a> {
     /// Locks the replica tables. Taking the appender's guard as an argument enforces the lock
     /// order.
     pub fn new(
         contents: &'a StoreContents,
         appender: MutexGuard<'a, Appender>,
         replicas: &'a Replicas,
-    ) -> LockedLogs<'a> {
-        LockedLogs { contents, replicas, tables: replicas.lock(), appender }
+    ) -> ReplicatedLogsGuard<'a> {
+        ReplicatedLogsGuard { contents, replicas, tables: replicas.lock(), appender }
     }
 
     /// Runs `change` with the appender and the tables locked. Fails if the store is closed.
-    pub(super) fn with_locked(
+    pub(super) fn with_lock(
         core: &'a StoreCore,
-        change: impl FnOnce(&mut LockedLogs<'a>) -> Result<()>,
+        change: impl FnOnce(&mut ReplicatedLogsGuard<'a>) -> Result<()>,
     ) -> Result<()> {
         let appender = core.log_end.lock();
         // Check under the appender lock, which closing the store also takes. Once the store is
         // closed, another process may own the log.
         core.contents.check_open()?;
-        let mut logs = LockedLogs::new(&core.contents, appender, &core.replicas);
+        let mut logs = ReplicatedLogsGuard::new(&core.contents, appender, &core.replicas);
         change(&mut logs)?;
         drop(logs);
-        core.syncer.after_write();
+        core.syncer.run_post_write_maintenance();
         Ok(())
     }
 }

@@ -4,6 +4,11 @@
 //! which [`Options::keep_changes`](crate::Options::keep_changes) can delay. Within a segment, a
 //! write can be missing only if the power failed before it became durable.
 
+#[cfg(feature = "server")]
+pub mod bookmark;
+pub mod meter;
+pub mod watcher;
+
 use std::collections::VecDeque;
 use std::sync::Arc;
 
@@ -16,7 +21,7 @@ use crate::manifest::SegmentRole;
 use crate::options::Durability;
 use crate::reclaim::pin;
 use crate::record::{BatchPosition, Record, RecordKind};
-use crate::store::contents::retry_if_file_gone;
+use crate::store::contents::retry_if_file_missing;
 use crate::store::{Keyspace, KvStore};
 use crate::{WriteBatch, limits};
 
@@ -78,7 +83,7 @@ pub struct Changes {
 
 impl Changes {
     pub(super) fn new(store: &KvStore, after: Sequence) -> Changes {
-        assert!(!store.core().replicas.in_use(), "a replicated log has uncommitted records");
+        assert!(!store.core().replicas.is_in_use(), "a replicated log has uncommitted records");
         Changes { store: store.clone(), last_read: after, place: None, ahead: VecDeque::new() }
     }
 
@@ -115,14 +120,14 @@ impl Changes {
     /// Returns the next segment with unread records, and the offset at which to start reading.
     fn find_read_position(&self) -> Result<Option<(Arc<Segment>, u64)>> {
         let mut log = self.store.contents().segments.all();
-        log.retain(|segment| segment.role == SegmentRole::Log && segment.records_length() > 0);
+        log.retain(|segment| segment.role == SegmentRole::Log && segment.total_record_bytes() > 0);
         if let Some((id, offset)) = self.place {
             let start = |segment: &Segment| if segment.id == id { offset } else { HEADER_LENGTH };
             log.retain(|segment| segment.id >= id && start(segment) < segment.end());
             return Ok(log.first().map(|segment| (Arc::clone(segment), start(segment))));
         }
         for segment in log.iter().rev() {
-            if segment.header(&pin(), HEADER_LENGTH)?.sequence() <= self.last_read.next() {
+            if segment.read_header(&pin(), HEADER_LENGTH)?.sequence() <= self.last_read.next() {
                 return Ok(Some((Arc::clone(segment), HEADER_LENGTH)));
             }
         }
@@ -175,7 +180,7 @@ impl Iterator for Changes {
 
     fn next(&mut self) -> Option<Result<Change>> {
         if self.ahead.is_empty()
-            && let Err(error) = retry_if_file_gone(|| self.read_ahead())
+            && let Err(error) = retry_if_file_missing(|| self.read_ahead())
             // Deliver the buffered changes first. The error will recur when reading resumes at the
             // corrupt record.
             && self.ahead.is_empty()
@@ -205,7 +210,7 @@ fn change_of(store: &KvStore, record: &Record<'_>) -> Option<Change> {
 
 /// Clears a keyspace by writing a tombstone for each key, in as few batches as possible. Clearing
 /// it through the manifest would not appear in the change stream.
-pub(super) fn remove_each_key(keyspace: &Keyspace) -> Result<()> {
+pub(super) fn clear_with_tombstones(keyspace: &Keyspace) -> Result<()> {
     let mut batch = WriteBatch::new();
     for key in keyspace.keys() {
         batch.remove(key?);

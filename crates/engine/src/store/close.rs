@@ -12,7 +12,7 @@ use crate::options::{Durability, Maintenance};
 impl Open {
     /// Closes the store. This is the implementation of [`KvStore::close`](super::KvStore::close).
     pub(super) fn close(&self) -> Result<()> {
-        if let Err(busy @ Error::Busy) = self.core.maintenance.check_may_lock() {
+        if let Err(busy @ Error::Busy) = self.core.maintenance.check_not_reentrant() {
             return Err(busy);
         }
         let mut closed = match self.closed.try_lock() {
@@ -50,7 +50,7 @@ impl Open {
         // write anything more.
         self.core.contents.segments.close();
         self.core.contents.segments.snapshots.invalidate_all();
-        self.core.contents.segments.delete_unneeded();
+        self.core.contents.segments.delete_retired_segment_files();
         // Releasing the lock allows other processes to use the files.
         *self.lock.lock().expect("no panic while held") = None;
         *closed = Some(ended.clone());
@@ -86,9 +86,10 @@ impl StoreCore {
             ignore_disk_full(self.checkpointer.write())?;
         }
         let clock = &self.contents.segments.clock;
-        let has_moved =
-            expiry::has_expiring_records(&self.contents.segments) && clock.has_new_deviation();
-        let clock_changed = clock.cancel_lead() || clock.is_ahead_of_manifest() || has_moved;
+        let has_moved = expiry::has_expiring_records(&self.contents.segments)
+            && clock.has_unsaved_wall_clock_change();
+        let clock_changed =
+            clock.reset_manifest_time() || clock.is_ahead_of_manifest() || has_moved;
         self.maintenance.lock().seal(&self.contents.segments)?;
         self.syncer.seal_full_segments()?;
         let active = self.log_end.lock().active_segment().cloned();

@@ -10,20 +10,20 @@ use crate::ids::{KeyspaceNumber, Location, UnixMillis};
 use crate::index::KeyHash;
 use crate::keyspaces::key_index::KeyIndex;
 use crate::keyspaces::{KeyspaceState, Keyspaces, blind};
-use crate::log::misses::{CacheMisses, DiskWait, FetchScope};
+use crate::log::misses::{CacheMisses, DiskWaitPolicy, FetchScope};
 use crate::log::segment::{MappedRecords, MatchedRecord};
 use crate::log::{Appender, Segment, Segments, read_ahead};
 use crate::options::StoreAccess;
 use crate::reclaim::{Guard, pin};
 use crate::record::Record;
 use crate::store::Entry;
-use crate::store::meter::MeterState;
-use crate::store::previous::LookupKey;
-use crate::store::reader::EntryRef;
-use crate::store::watcher::WatcherSlot;
+use crate::store::changes::meter::MeterState;
+use crate::store::changes::watcher::WatcherSlot;
+use crate::store::read::reader::EntryRef;
+use crate::store::write::previous::LookupKey;
 
 /// The segments and indexes of an open store. Writes update the indexes through
-/// [`apply`](super::apply).
+/// [`apply`](crate::store::write::apply).
 #[derive(Debug)]
 // Every read uses these fields, so align them to avoid false sharing with the writers' locks.
 #[repr(align(128))]
@@ -120,7 +120,7 @@ impl StoreContents {
         now: impl Fn() -> UnixMillis,
         mut take: impl FnMut(&Record<'_>) -> R,
     ) -> Result<Option<R>> {
-        retry_if_file_gone(|| self.try_read(keyspace, key, &now, &mut take))
+        retry_if_file_missing(|| self.try_read(keyspace, key, &now, &mut take))
     }
 
     fn try_read<R>(
@@ -187,7 +187,7 @@ impl StoreContents {
 
     /// Registers a cache miss for each record that may belong to `key` and is not in memory, so
     /// that the records can be fetched together.
-    pub fn request_if_cold(&self, keyspace: &KeyspaceState, key: &[u8], guard: &Guard) {
+    pub fn record_cache_misses_for_key(&self, keyspace: &KeyspaceState, key: &[u8], guard: &Guard) {
         let request = |segment: &Segment, offset: u64| {
             let is_resident = segment.is_resident(guard, offset);
             if !is_resident {
@@ -229,7 +229,7 @@ impl StoreContents {
             self.segment(*location, guard).file().is_resident(location.offset(), 1)
         };
         if places.len() > 1
-            && !DiskWait::is_disk_wait_forbidden()
+            && !DiskWaitPolicy::is_disk_wait_forbidden()
             && keyspace.cold_records.should_read_ahead(places, is_resident)
         {
             read_ahead::start_read_ahead(&self.segments, places.to_vec());
@@ -248,14 +248,15 @@ impl StoreContents {
         places: &[Location],
         guard: &Guard,
     ) -> Result<()> {
-        if !DiskWait::is_disk_wait_forbidden() {
+        if !DiskWaitPolicy::is_disk_wait_forbidden() {
             self.start_read_ahead(keyspace, places, guard);
             return Ok(());
         }
         let mut places = places.to_vec();
         places.sort_unstable();
         let runs = places.chunk_by(Segment::are_adjacent);
-        let missed = runs.filter(|run| !self.segment(run[0], guard).check_run_resident(guard, run));
+        let missed =
+            runs.filter(|run| !self.segment(run[0], guard).check_records_resident(guard, run));
         if missed.count() == 0 { Ok(()) } else { Err(Error::NotInMemory) }
     }
 
@@ -306,7 +307,7 @@ impl StoreContents {
     }
 
     /// Iterates over the offsets of the live records within the byte range `part` of a segment.
-    pub fn live_records_in(
+    pub fn live_record_offsets(
         &self,
         segment: &Segment,
         part: Range<u64>,
@@ -327,7 +328,7 @@ impl StoreContents {
 #[cold]
 fn load_if_cold(segments: &Segments, keyspace: &KeyspaceState, place: Location, guard: &Guard) {
     if matches!(keyspace.index, KeyIndex::Hashed(_))
-        && !DiskWait::is_disk_wait_forbidden()
+        && !DiskWaitPolicy::is_disk_wait_forbidden()
         && let Some(segment) = segments.get(place, guard)
         && !segment.is_resident(guard, place.offset())
     {
@@ -337,7 +338,7 @@ fn load_if_cold(segments: &Segments, keyspace: &KeyspaceState, place: Location, 
 
 /// Retries `look` if it fails because a file is missing. Unmapped files are opened by name, and
 /// compaction may have just deleted one.
-pub fn retry_if_file_gone<T>(mut look: impl FnMut() -> Result<T>) -> Result<T> {
+pub fn retry_if_file_missing<T>(mut look: impl FnMut() -> Result<T>) -> Result<T> {
     const ATTEMPTS: usize = 4;
     for _ in 1..ATTEMPTS {
         let seen = look();

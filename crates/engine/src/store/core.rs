@@ -32,15 +32,15 @@ use crate::keyspaces::Keyspaces;
 use crate::log::end::LogEnd;
 use crate::log::{Segment, Segments};
 use crate::options::Options;
-use crate::replicated::LockedLogs;
+use crate::replicated::ReplicatedLogsGuard;
 use crate::replicated::tables::Replicas;
 use crate::store::contents::StoreContents;
-use crate::store::group_commit::Committer;
-use crate::store::maintenance_lock::MaintenanceLock;
-use crate::store::signals::Signals;
-use crate::store::syncer::Syncer;
-use crate::store::turns::WriteAdmission;
+use crate::store::maintenance::maintenance_lock::MaintenanceLock;
+use crate::store::maintenance::signals::Signals;
+use crate::store::transaction::turns::WriteAdmission;
 use crate::store::write::BatchWriter;
+use crate::store::write::group_commit::Committer;
+use crate::store::write::syncer::Syncer;
 
 /// Shared references to all components of an open store. Each background thread holds a clone.
 #[derive(Clone)]
@@ -78,7 +78,7 @@ impl StoreCore {
         active: Option<Arc<Segment>>,
         replicas: Replicas,
     ) -> StoreCore {
-        segments.reserve.set_shares(segments.shares(0));
+        segments.reserve.set_quotas(segments.shares(0));
         let replicas = Arc::new(replicas);
         let signals = Arc::new(Signals::default());
         let contents = Arc::new(StoreContents::new(segments.clone(), keyspaces, options.access));
@@ -149,7 +149,7 @@ impl StoreCore {
 
     /// Removes expired keys, and compacts the whole log.
     pub fn compact(&self, progress: &mut dyn FnMut(Progress)) -> Result<Compacted> {
-        self.maintenance.check_may_lock()?;
+        self.maintenance.check_not_reentrant()?;
         self.contents.check_writable()?;
         self.expirer.sweep_all();
         self.compactor.run_full(progress)
@@ -157,9 +157,10 @@ impl StoreCore {
 
     /// Writes the states of all replicated logs, if there are any.
     pub fn save_replica_states(&self) -> Result<()> {
-        if !self.replicas.in_use() {
+        if !self.replicas.is_in_use() {
             return Ok(());
         }
-        LockedLogs::new(&self.contents, self.log_end.lock(), &self.replicas).write_states()
+        ReplicatedLogsGuard::new(&self.contents, self.log_end.lock(), &self.replicas)
+            .write_all_shard_states()
     }
 }

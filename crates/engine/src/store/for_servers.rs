@@ -10,23 +10,23 @@ use crate::clock::ExpiryClock;
 use crate::compaction::{Compacted, Progress};
 use crate::disk::{Disk, DiskLock};
 use crate::error::{Error, Result};
-use crate::expiry::{self, DeadlineWatcher, ExpiryRemoval};
+use crate::expiry::{self, DeadlineWatcher, ExpiredKeyRemovalMode};
 use crate::ids::{KeyspaceNumber, Sequence, ShardId, UnixMillis};
 use crate::index::{Index, MAX_MARK};
 use crate::keyspaces::blind;
 use crate::keyspaces::key_index::KeyIndex;
 use crate::log::misses::CacheMisses;
-use crate::log::reserve::{DiskFullness, Room, SpaceClaim};
+use crate::log::reserve::{AvailableSpace, DiskFullness, SpaceClaim};
 use crate::log::sections::SectionOf;
 use crate::options::{Maintenance, Options};
 use crate::reclaim::pin;
 use crate::recovery::{self, RecoveryReport};
-use crate::store::batch::WriteBatch;
-use crate::store::quarantine::QuarantineOutcome;
-use crate::store::reader::EntryRef;
-use crate::store::scrub::{self, RepairOutcome, Scrub, ScrubFinding};
-use crate::store::shard_scan::{ScanStatus, ShardScan};
-use crate::store::two_step::AppendedBatch;
+use crate::store::integrity::quarantine::QuarantineOutcome;
+use crate::store::integrity::scrub::{self, RepairOutcome, Scrub, ScrubFinding};
+use crate::store::read::reader::EntryRef;
+use crate::store::read::shard_scan::{ScanStatus, ShardScan};
+use crate::store::write::batch::WriteBatch;
+use crate::store::write::two_step::AppendedBatch;
 use crate::store::{Keyspace, KvStore};
 
 /// The number of distinct values of a mark, the small in-memory hint that an index keeps for each
@@ -70,7 +70,10 @@ impl KvStore {
     /// # Errors
     /// Returns [`Error::TwoStores`] if the directory contains two stores, or [`Error::Io`] if it
     /// cannot be read.
-    pub fn folder(disk: &dyn Disk, directory: impl AsRef<Path>) -> Result<Option<PathBuf>> {
+    pub fn find_store_folder(
+        disk: &dyn Disk,
+        directory: impl AsRef<Path>,
+    ) -> Result<Option<PathBuf>> {
         let names = recovery::find(disk, directory.as_ref())?;
         Ok(names.map(|names| names.folder().to_owned()))
     }
@@ -132,26 +135,26 @@ impl KvStore {
 
     /// Loads records that another thread did not find in memory. They remain cached for a while
     /// afterwards.
-    pub fn fetch(&self, misses: CacheMisses) {
+    pub fn fetch_missed_records(&self, misses: CacheMisses) {
         misses.fetch(&self.contents().segments);
     }
 
-    /// Returns whether [`fetch_directly`](KvStore::fetch_directly) is the most efficient way to
+    /// Returns whether [`fetch_with_direct_io`](KvStore::fetch_with_direct_io) is the most efficient way to
     /// read individual records.
     pub fn uses_direct_io(&self) -> bool {
         self.contents().segments.memory.uses_direct_io()
     }
 
     /// Reads the short records of several requests concurrently and removes them from `misses`. The
-    /// remaining records must be read with [`fetch`](KvStore::fetch).
-    pub fn fetch_directly<'m>(&self, misses: impl IntoIterator<Item = &'m mut CacheMisses>) {
-        CacheMisses::fetch_directly(misses, &self.contents().segments);
+    /// remaining records must be read with [`fetch_missed_records`](KvStore::fetch_missed_records).
+    pub fn fetch_with_direct_io<'m>(&self, misses: impl IntoIterator<Item = &'m mut CacheMisses>) {
+        CacheMisses::fetch_with_direct_io(misses, &self.contents().segments);
     }
 
     /// Pauses or resumes the background removal of expired keys. Expired keys are invisible to
     /// readers either way.
-    pub fn set_expired_key_removal(&self, removal: ExpiryRemoval) {
-        self.core().expirer.soon.set_removal(removal);
+    pub fn set_expired_key_removal(&self, removal: ExpiredKeyRemovalMode) {
+        self.core().expirer.soon.set_removal_mode(removal);
     }
 
     /// Registers `watcher` to be notified of key deadlines, replacing any previous watcher.
@@ -168,12 +171,12 @@ impl KvStore {
     }
 
     /// Remaps the marks of all keys, replacing each mark `m` with `new[m]`.
-    pub fn remap_marks(&self, new: &[u8; MARKS]) {
+    pub fn remap_key_marks(&self, new: &[u8; MARKS]) {
         self.each_hashed_index(|index| index.remap_marks(new));
     }
 
     /// Sets the marks of all keys to 0, and frees their memory.
-    pub fn reset_marks(&self) {
+    pub fn reset_key_marks(&self) {
         self.each_hashed_index(Index::reset_marks);
     }
 
@@ -201,7 +204,7 @@ impl KvStore {
     /// Fails like [`write`](Keyspace::write), except that it never returns
     /// [`OutcomeUnknown`](Error::OutcomeUnknown).
     pub fn append(&self, batch: &WriteBatch) -> Result<AppendedBatch> {
-        batch.check_store(self.open.identity)?;
+        batch.check_same_store(self.open.identity)?;
         self.core().writer.append_without_applying(batch)
     }
 
@@ -215,7 +218,7 @@ impl KvStore {
     /// # Panics
     /// Panics if `appended` belongs to a different batch.
     pub fn apply(&self, batch: &WriteBatch, appended: AppendedBatch) -> Result<Sequence> {
-        self.core().writer.apply_appended(batch, appended)
+        self.core().writer.apply_appended_batch(batch, appended)
     }
 
     /// Writes a batch without waiting for the disk, regardless of the store's durability option.
@@ -229,8 +232,8 @@ impl KvStore {
         if batch.is_empty() {
             return self.write(batch);
         }
-        batch.check_store(self.open.identity)?;
-        self.core().writer.write_unsynced(&batch.to_vec(), batch.claim())
+        batch.check_same_store(self.open.identity)?;
+        self.core().writer.write_unsynced(&batch.to_vec(), batch.space_claim())
     }
 }
 
@@ -260,10 +263,10 @@ impl KvStore {
     /// This is intended for size-limited stores, in which removed records tend to be adjacent. When
     /// it is enabled, a small volume gets small segments, and a write that finds the disk full
     /// compacts the log before being rejected.
-    pub fn set_space_saving(&self, yes: bool) {
+    pub fn set_aggressive_compaction(&self, yes: bool) {
         self.core().compactor.saves_space.store(yes, Ordering::Relaxed);
         if yes {
-            self.contents().segments.limit_size_for_volume();
+            self.contents().segments.cap_segment_size_for_volume();
         }
     }
 
@@ -274,12 +277,12 @@ impl KvStore {
 
     /// Returns the number of entries in all indexes. This equals
     /// [`Stats::keys`](crate::Stats::keys), without computing the other statistics.
-    pub fn indexed_records(&self) -> u64 {
+    pub fn indexed_record_count(&self) -> u64 {
         self.contents().keyspaces.len()
     }
 
     /// Returns how full the disk is. This is cheap enough to call before every write.
-    pub fn fullness(&self) -> DiskFullness {
+    pub fn disk_fullness(&self) -> DiskFullness {
         let core = self.core();
         let segments = &core.contents.segments;
         if core.options.maintenance == Maintenance::Background {
@@ -288,7 +291,7 @@ impl KvStore {
         // Without a maintenance thread, the reserve must be restored here, and waiting would not
         // free any space.
         if segments.reserve.is_partly_used() {
-            let _ = segments.restore_reserve(0);
+            let _ = segments.replenish_disk_reserve(0);
         }
         segments.reserve.fullness().min(DiskFullness::Exhausted)
     }
@@ -300,35 +303,35 @@ impl KvStore {
     }
 
     /// Returns the disk space that writes can use. This is cheap enough to call before each write.
-    pub fn room(&self) -> Room {
-        self.contents().segments.reserve.recent_room()
+    pub fn available_space(&self) -> AvailableSpace {
+        self.contents().segments.reserve.cached_available_space()
     }
 
     /// Asks compaction to free enough disk space for a write of `bytes`, and returns immediately.
     ///
     /// The store reports [`DiskFullness::Backlogged`] until the write fits, for at most two
     /// seconds. The call has no effect if there is too little garbage or no maintenance thread.
-    pub fn request_room(&self, claim: SpaceClaim, bytes: u64) {
+    pub fn request_space(&self, claim: SpaceClaim, bytes: u64) {
         if self.core().options.maintenance == Maintenance::Background {
-            self.contents().segments.reserve.request(claim, bytes);
+            self.contents().segments.reserve.request_space(claim, bytes);
             self.wake_compaction();
         }
     }
 
-    /// [Asks compaction to free disk space](KvStore::request_room) for a write of `bytes`, blocks
+    /// [Asks compaction to free disk space](KvStore::request_space) for a write of `bytes`, blocks
     /// until it succeeds or gives up, and returns whether the write fits. The caller must not hold
     /// a `Reader`, because compaction waits for readers.
-    pub fn await_room(&self, claim: SpaceClaim, bytes: u64) -> bool {
+    pub fn wait_for_space(&self, claim: SpaceClaim, bytes: u64) -> bool {
         if self.core().options.maintenance == Maintenance::Background {
-            self.core().compactor.await_room(claim, bytes);
+            self.core().compactor.wait_for_disk_space(claim, bytes);
         }
-        bytes <= self.contents().segments.reserve.current_room().now(claim)
+        bytes <= self.contents().segments.reserve.measure_available_space().now(claim)
     }
 
     /// Returns whether there is enough disk space for removals and replicated log entries.
     pub fn has_space_for_removals(&self) -> bool {
-        self.fullness() < DiskFullness::Full
-            || self.contents().segments.reserve.has_room_for_removals()
+        self.disk_fullness() < DiskFullness::Full
+            || self.contents().segments.reserve.has_space_for_removals()
     }
 
     /// Returns [`Stats::live_bytes`](crate::Stats::live_bytes) without computing the other
@@ -337,7 +340,7 @@ impl KvStore {
     pub fn live_bytes(&self) -> u64 {
         let segments = self.contents().segments.all();
         let (log, stale) = segments.iter().fold((0_u64, 0_u64), |(log, stale), segment| {
-            (log + segment.records_length(), stale + segment.outdated_bytes())
+            (log + segment.total_record_bytes(), stale + segment.outdated_bytes())
         });
         log.saturating_sub(stale)
     }
@@ -445,13 +448,13 @@ impl KvStore {
 
     /// Returns whether a corrupt record with an unidentifiable key has been found since the store
     /// was opened.
-    pub fn has_hidden_keys(&self) -> bool {
+    pub fn has_unreadable_keys(&self) -> bool {
         self.contents().hides_keys.load(Ordering::Acquire)
     }
 
     /// Records that a corrupt record with an unidentifiable key was found before the store was
     /// opened.
-    pub fn record_hidden_keys(&self) {
+    pub fn mark_has_unreadable_keys(&self) {
         self.contents().hides_keys.store(true, Ordering::Release);
     }
 
@@ -492,7 +495,7 @@ impl Keyspace {
     }
 
     /// Returns whether calling [`len`](Keyspace::len) now would have to read records.
-    pub fn len_needs_disk(&self) -> bool {
+    pub fn len_requires_disk_read(&self) -> bool {
         self.state.index.exact_len().is_none()
     }
 
@@ -517,16 +520,16 @@ impl Keyspace {
     /// A mark is 0 for a new key and after the store is reopened. Marks are only hints: in rare
     /// cases the change also affects another key.
     #[inline]
-    pub fn change_mark(&self, key: &[u8], change: impl Fn(u8) -> u8) {
+    pub fn update_key_mark(&self, key: &[u8], change: impl Fn(u8) -> u8) {
         if let KeyIndex::Hashed(index) = &self.state.index {
-            index.change_mark(&pin(), self.contents().hash(key), change);
+            index.update_mark(&pin(), self.contents().hash(key), change);
         }
     }
 
-    /// Returns the in-memory mark of `key`, as set by `change_mark`.
-    pub fn mark(&self, key: &[u8]) -> u8 {
+    /// Returns the in-memory mark of `key`, as set by `update_key_mark`.
+    pub fn key_mark(&self, key: &[u8]) -> u8 {
         let found = Cell::new(0);
-        self.change_mark(key, |mark| {
+        self.update_key_mark(key, |mark| {
             found.set(mark);
             mark
         });

@@ -1,12 +1,12 @@
 //! A keyspace of an open store: reads and writes of single keys, batches, and iteration.
 
+pub(super) mod keyspace_change;
+pub mod keyspace_list;
+
 use std::sync::Arc;
 
 use super::Open;
-use super::batch::WriteBatch;
 use super::core::StoreCore;
-use super::keyspace_change::KeyspaceChange;
-use super::newest::WriteDecision;
 #[cfg(doc)]
 use crate::error::Error;
 use crate::error::Result;
@@ -14,17 +14,20 @@ use crate::ids::{KeyspaceNumber, Sequence, ValueTag};
 use crate::keyspaces::KeyspaceState;
 use crate::keyspaces::blind;
 use crate::keyspaces::catalog::KeyspaceKind;
-use crate::log::append::batch_claim;
+use crate::log::append::space_claim_for_batch;
 use crate::log::reserve::SpaceClaim;
-use crate::log::{Effect, Operation};
+use crate::log::{Operation, WriteEffect};
 use crate::store::Entry;
-use crate::store::changes::remove_each_key;
-use crate::store::contents::{StoreContents, retry_if_file_gone};
-use crate::store::export::Export;
-use crate::store::iterate::{Iter, Keys};
-use crate::store::pinned::PinnedValue;
-use crate::store::reader::Reader;
-use crate::store::submit::PendingWrite;
+use crate::store::changes::clear_with_tombstones;
+use crate::store::contents::{StoreContents, retry_if_file_missing};
+use crate::store::keyspace::keyspace_change::KeyspaceChange;
+use crate::store::read::export::Export;
+use crate::store::read::iterate::{Iter, Keys};
+use crate::store::read::pinned::PinnedValue;
+use crate::store::read::reader::Reader;
+use crate::store::write::batch::WriteBatch;
+use crate::store::write::newest::WriteDecision;
+use crate::store::write::submit::PendingWrite;
 
 /// An independent namespace of keys within a store. The same key can exist in several keyspaces
 /// with different values.
@@ -135,7 +138,7 @@ impl Keyspace {
     /// ```
     pub fn get_pinned(&self, key: impl AsRef<[u8]>) -> Result<Option<PinnedValue>> {
         let key = key.as_ref();
-        retry_if_file_gone(|| PinnedValue::read(self, key))
+        retry_if_file_missing(|| PinnedValue::read(self, key))
     }
 
     /// Creates a [`Reader`] for lock-free, zero-copy reads.
@@ -166,9 +169,9 @@ impl Keyspace {
     pub fn set(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<()> {
         let value = value.as_ref();
         let tag = ValueTag::PLAIN;
-        let effect = Effect::Set { value, tag, expires_at: None };
+        let effect = WriteEffect::Set { value, tag, expires_at: None };
         let operation = Operation { keyspace: self.number(), key: key.as_ref(), effect };
-        self.core().compactor.await_credit(|| SpaceClaim::Growth);
+        self.core().compactor.wait_for_write_credit(|| SpaceClaim::Growth);
         self.core().writer.write(&[operation]).map(|_| ())
     }
 
@@ -182,7 +185,7 @@ impl Keyspace {
         let decided = self.core().writer.write_conditionally(|newest| {
             Ok(match newest.get(keyspace, key)? {
                 Some(_) => {
-                    WriteDecision::Write([Operation { keyspace, key, effect: Effect::Remove }])
+                    WriteDecision::Write([Operation { keyspace, key, effect: WriteEffect::Remove }])
                 }
                 None => WriteDecision::Decline(()),
             })
@@ -205,24 +208,22 @@ impl Keyspace {
     /// reopened. The call can also fail with [`Error::InTransaction`], [`Error::Fenced`],
     /// [`Error::ReadOnly`] or [`Error::Closed`].
     pub fn write(&self, batch: &WriteBatch) -> Result<Sequence> {
-        batch.check_store(self.open.identity)?;
+        batch.check_same_store(self.open.identity)?;
         if batch.is_no_op() {
             return Ok(self.contents().segments.last_sequence());
         }
         let operations = self.operations(batch);
-        self.core().compactor.await_credit(|| batch_claim(&operations));
-        self.core()
-            .writer
-            .write_if_requirements_hold(batch.requirements(self.number()), &operations)
+        self.core().compactor.wait_for_write_credit(|| space_claim_for_batch(&operations));
+        self.core().writer.write_if_requirements_met(batch.requirements(self.number()), &operations)
     }
 
     /// Returns the batch's operations, with expiry times converted from wall-clock time to the
     /// expiry clock.
     pub(super) fn operations<'b>(&self, batch: &'b WriteBatch) -> Vec<Operation<'b>> {
         let translated = |operation: Operation<'b>| match operation.effect {
-            Effect::Set { value, tag, expires_at: Some(at) } => {
+            WriteEffect::Set { value, tag, expires_at: Some(at) } => {
                 let expires_at = Some(self.contents().segments.clock.to_expiry_time(at));
-                Operation { effect: Effect::Set { value, tag, expires_at }, ..operation }
+                Operation { effect: WriteEffect::Set { value, tag, expires_at }, ..operation }
             }
             _ => operation,
         };
@@ -238,10 +239,10 @@ impl Keyspace {
     /// the keyspace has been dropped.
     pub fn clear(&self) -> Result<()> {
         if !self.core().options.keep_changes.is_zero() {
-            remove_each_key(self)?;
+            clear_with_tombstones(self)?;
             return self.core().syncer.sync();
         }
-        KeyspaceChange::begin_destructive(self.core())?.clear(&self.state)
+        KeyspaceChange::begin_destructive_change(self.core())?.clear(&self.state)
     }
 
     /// Returns the number of keys. Expired keys are counted until the store removes them; see
@@ -268,14 +269,14 @@ impl Keyspace {
     /// there is nothing to wait for, and must not block. Batches submitted by the same thread take
     /// effect in order.
     ///
-    /// The caller should apply backpressure while [`slows_writers`](crate::KvStore::slows_writers)
+    /// The caller should apply backpressure while [`slows_writers`](crate::KvStore::is_throttling_writes)
     /// returns `true`. Like any write, this call waits while a
     /// [transaction](crate::KvStore::transaction) has exclusive write access.
     pub fn submit(&self, batch: &WriteBatch, done: impl FnOnce(Result<Sequence>) + Send + 'static) {
         if batch.is_no_op() {
             return done(Ok(self.contents().segments.last_sequence()));
         }
-        if let Err(error) = batch.check_store(self.open.identity) {
+        if let Err(error) = batch.check_same_store(self.open.identity) {
             return done(Err(error));
         }
         let operations = self.operations(batch);

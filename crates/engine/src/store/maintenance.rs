@@ -1,15 +1,21 @@
 //! Public methods for maintaining, verifying and backing up a store, and for following its changes.
 
+pub mod abandoned;
+pub mod background;
+pub mod backup;
+pub mod maintenance_lock;
+pub mod signals;
+
 use std::path::Path;
 
 use crate::compaction::{Compacted, Progress};
 use crate::error::{Error, Result};
 use crate::ids::Sequence;
 use crate::store::KvStore;
-use crate::store::backup::BackupReport;
 use crate::store::changes::Changes;
+use crate::store::integrity::verify::{VerifyReport, verify_open_store};
+use crate::store::maintenance::backup::BackupReport;
 use crate::store::stats::Stats;
-use crate::store::verify::{VerifyReport, verify_open};
 
 /// Maintenance operations on the whole store.
 impl KvStore {
@@ -38,7 +44,7 @@ impl KvStore {
     /// While they are, each blocking call that stores data waits for up to about a second. Removals
     /// and [`submit`](crate::Keyspace::submit) are never throttled.
     #[inline]
-    pub fn slows_writers(&self) -> bool {
+    pub fn is_throttling_writes(&self) -> bool {
         self.contents().segments.credit.is_exhausted()
     }
 
@@ -52,7 +58,7 @@ impl KvStore {
     /// options. Also rewrites the records of ordered keyspaces in key order, so that range scans
     /// read adjacent data.
     ///
-    /// Writes can continue, but may be [throttled](KvStore::slows_writers). The call finishes even
+    /// Writes can continue, but may be [throttled](KvStore::is_throttling_writes). The call finishes even
     /// under continuous writes, and may leave behind the stale data that they produce; see
     /// [`Stats::compaction_debt`].
     ///
@@ -72,7 +78,7 @@ impl KvStore {
     /// store cannot be written to, or [`Error::Busy`] if this thread is already in a maintenance
     /// operation.
     pub fn checkpoint(&self) -> Result<()> {
-        self.core().maintenance.check_may_lock()?;
+        self.core().maintenance.check_not_reentrant()?;
         #[cfg(feature = "simulation")]
         assert!(
             !crate::planted::is_planted(crate::planted::PlantedBug::CheckpointPanics),
@@ -94,7 +100,7 @@ impl KvStore {
     /// already in a maintenance operation. Corruption is listed in the report instead of being
     /// returned as an error.
     pub fn verify(&self, progress: impl FnMut(Progress)) -> Result<VerifyReport> {
-        verify_open(self.core(), progress)
+        verify_open_store(self.core(), progress)
     }
 
     /// Backs up the store to `directory`, which must be empty or not exist. Writes can continue

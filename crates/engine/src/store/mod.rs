@@ -1,67 +1,20 @@
 //! The public API: an open store, shared by any number of handles.
 
-pub mod abandoned;
-pub mod apply;
-pub mod background;
-pub mod backup;
-pub mod batch;
-#[cfg(feature = "server")]
-pub mod bookmark;
 pub mod changes;
 mod close;
-pub mod comparison;
-#[cfg(feature = "lz4")]
-pub mod compressed;
-pub mod conditional;
 pub mod contents;
 pub mod core;
 #[cfg(feature = "server")]
-pub mod corrupt_keys;
-pub mod deadline;
-pub mod export;
-#[cfg(feature = "server")]
-pub mod flipped_bit;
-#[cfg(feature = "server")]
 pub mod for_servers;
-pub mod group_commit;
-mod index_capacity;
-pub mod inspect;
-pub mod iterate;
+pub mod integrity;
 pub mod keyspace;
-mod keyspace_change;
-pub mod keyspace_list;
-#[cfg(feature = "server")]
-pub mod log_walk;
 pub mod maintenance;
-pub mod maintenance_lock;
-#[cfg(test)]
-#[cfg(feature = "server")]
-mod marks_tests;
-pub mod meter;
-pub mod newest;
 pub mod ordered;
-#[cfg(feature = "server")]
-mod part;
-pub mod pinned;
-pub mod previous;
-pub mod quarantine;
-pub mod reader;
-pub mod requirement;
-pub mod scan;
-pub mod scrub;
-pub mod shard_scan;
-pub mod signals;
+pub mod read;
 pub mod snapshot;
 pub mod stats;
-pub mod submit;
-pub mod superseded;
-pub mod syncer;
 pub mod transaction;
-mod turns;
-pub mod two_step;
 pub mod typed;
-pub mod verify;
-pub mod watcher;
 pub mod write;
 
 use core::StoreCore;
@@ -70,19 +23,19 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use background::BackgroundThreads;
-use batch::OpenStoreId;
 pub use keyspace::Keyspace;
+use maintenance::background::BackgroundThreads;
 use snapshot::Snapshot;
 use transaction::Transaction;
+use write::batch::OpenStoreId;
 
 use crate::disk::{DiskLock, MemoryDisk};
 use crate::error::{Error, Result};
 use crate::ids::{Sequence, UnixMillis, ValueTag};
 use crate::kvs1;
-use crate::options::{Durability, Maintenance, Options, StoreAccess, Writers};
+use crate::options::{ConcurrentWriters, Durability, Maintenance, Options, StoreAccess};
 use crate::reclaim::pin;
-use crate::recovery::{self, CheckpointTrust, CorruptionPolicy, RecoveryReport};
+use crate::recovery::{self, CheckpointTrustPolicy, CorruptionPolicy, RecoveryReport};
 
 /// A key with its value, version and expiry time.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -211,18 +164,20 @@ impl KvStore {
         on_corruption: CorruptionPolicy,
     ) -> Result<KvStore> {
         options.validate()?;
-        let options = options.adjusted_to_access();
+        let options = options.with_read_only_overrides();
         // Use an absolute path, because the process may later change its working directory.
         let absolute = options.disk.absolute(directory);
         let directory = &absolute.map_err(|error| Error::io("find", directory, error))?;
         let (names, lock) = recovery::lock(&options, directory)?;
         let trust = match on_corruption {
-            CorruptionPolicy::Refuse => CheckpointTrust::Checkpoint,
-            CorruptionPolicy::Skip => CheckpointTrust::RecordsOnly,
+            CorruptionPolicy::Refuse => CheckpointTrustPolicy::Checkpoint,
+            CorruptionPolicy::Skip => CheckpointTrustPolicy::RecordsOnly,
         };
         let found = match options.writers {
-            Writers::Excluded => recovery::recover(&options, &names, on_corruption, trust)?,
-            Writers::Allowed => recovery::recover_snapshot(&options, &names)?,
+            ConcurrentWriters::Excluded => {
+                recovery::recover(&options, &names, on_corruption, trust)?
+            }
+            ConcurrentWriters::Allowed => recovery::recover_snapshot(&options, &names)?,
         };
         if on_corruption == CorruptionPolicy::Skip && found.conversion.is_some() {
             // Salvage does not handle KVS1 logs, which are text files that users can repair by

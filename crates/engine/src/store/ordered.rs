@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 pub use self::bounds::{KeyRange, OwnedKeyRange};
 #[cfg(feature = "server")]
-pub use self::elements::{IndexedRecord, RecordsReader};
+pub use self::elements::{IndexedRecord, RecordBatchReader};
 pub use self::range::{End, Range};
 #[cfg(feature = "server")]
 pub use self::view::OrderedView;
@@ -23,9 +23,9 @@ use crate::limits::FEW_KEYS;
 use crate::log::keys::LogKeyReader;
 use crate::ordered::{Tree, TreeView};
 use crate::reclaim::{Guard, pin};
-use crate::store::conditional::Expected;
-use crate::store::contents::{StoreContents, retry_if_file_gone};
-use crate::store::keyspace_change::KeyspaceChange;
+use crate::store::contents::{StoreContents, retry_if_file_missing};
+use crate::store::keyspace::keyspace_change::KeyspaceChange;
+use crate::store::write::conditional::Expected;
 use crate::store::{Entry, Keyspace, KvStore};
 
 /// Operations that depend on key order. They return [`Error::WrongKind`] unless the keyspace is
@@ -152,7 +152,7 @@ impl Keyspace {
     fn remove_all(&self, range: &OwnedKeyRange) -> Result<u64> {
         if self.count(range.bounds())? > FEW_KEYS && self.core().options.keep_changes.is_zero() {
             let tree = self.tree()?;
-            let change = KeyspaceChange::begin_destructive(self.core())?;
+            let change = KeyspaceChange::begin_destructive_change(self.core())?;
             if let Some(removed) = change.remove_range(&self.state, tree, range.bounds())? {
                 return Ok(removed);
             }
@@ -181,7 +181,7 @@ impl Keyspace {
     /// entry if that one has expired.
     pub fn nth(&self, rank: u64) -> Result<Option<Entry>> {
         let key = self.search_tree(|tree, LogKeyReader { guard, .. }| {
-            key_of_rank(self.contents(), &tree.view(guard), rank, guard)
+            key_at_rank(self.contents(), &tree.view(guard), rank, guard)
         })?;
         key.map_or(Ok(None), |key| {
             Range::new(self, OwnedKeyRange::new(key..)).entry_at_end(End::Start)
@@ -212,7 +212,7 @@ impl Keyspace {
         let contents = self.contents();
         let tree = self.tree()?;
         contents.check_open()?;
-        retry_if_file_gone(|| {
+        retry_if_file_missing(|| {
             search(tree, &LogKeyReader { segments: &contents.segments, guard: &pin() })
         })
     }
@@ -226,7 +226,7 @@ impl Keyspace {
 }
 
 /// Returns the key with the given rank in a version of the tree.
-pub(super) fn key_of_rank(
+pub(super) fn key_at_rank(
     contents: &StoreContents,
     tree: &TreeView<'_>,
     rank: u64,

@@ -63,7 +63,7 @@ impl Stats {
     pub(super) fn collect(core: &StoreCore) -> Stats {
         let segments = core.contents.segments.all();
         let sum = |of: fn(&crate::log::Segment) -> u64| segments.iter().map(|s| of(s)).sum::<u64>();
-        let log_bytes = sum(crate::log::Segment::records_length);
+        let log_bytes = sum(crate::log::Segment::total_record_bytes);
         let stale_bytes = sum(|s| s.usage().stale + s.usage().tombstones);
         let allowed = log_bytes * u64::from(core.options.compaction_trigger) / 100;
         let now = core.options.disk.monotonic();
@@ -75,7 +75,7 @@ impl Stats {
             live_bytes: log_bytes.saturating_sub(stale_bytes),
             stale_bytes,
             log_bytes,
-            compressed_bytes: sum(|s| s.dictionary.get().map_or(0, |_| s.records_length())),
+            compressed_bytes: sum(|s| s.dictionary.get().map_or(0, |_| s.total_record_bytes())),
             segments: segments.len() as u64,
             quarantined_segments: quarantined.count() as u64,
             index_bytes: core.contents.keyspaces.index_bytes(),

@@ -1,5 +1,7 @@
 //! Keyspaces whose keys and values have Rust types.
 
+#[cfg(feature = "lz4")]
+pub mod compressed;
 mod recorded;
 mod value;
 
@@ -12,7 +14,7 @@ pub use self::value::StoredValue;
 use crate::error::{Error, Result};
 use crate::key::{FromKey, ToKey};
 use crate::keyspaces::types::KeyspaceTypes;
-use crate::store::iterate::Iter;
+use crate::store::read::iterate::Iter;
 use crate::store::snapshot::Snapshot;
 use crate::store::transaction::Transaction;
 use crate::store::{Entry, Keyspace};

@@ -1,6 +1,21 @@
-//! Appends writes to the log, after which [`apply`](super::apply) applies them to the index. If
+//! Appends writes to the log, after which [`apply`](crate::store::write::apply) applies them to the index. If
 //! writes must be durable before they are acknowledged, a group commit syncs them between these two
 //! steps.
+
+pub mod apply;
+pub mod batch;
+pub mod comparison;
+pub mod conditional;
+pub mod deadline;
+pub mod group_commit;
+pub(super) mod index_capacity;
+pub mod newest;
+pub mod previous;
+pub mod requirement;
+pub mod submit;
+pub mod superseded;
+pub mod syncer;
+pub mod two_step;
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, MutexGuard};
@@ -9,24 +24,24 @@ use crate::compaction::Compactor;
 use crate::error::{Error, Result};
 use crate::expiry::Expirer;
 use crate::ids::{KeyspaceNumber, Sequence};
-use crate::log::append::{RecordPlacement, batch_claim};
-use crate::log::commit::{Change, Completion, UnsyncedBatch};
+use crate::log::append::{RecordPlacement, space_claim_for_batch};
+use crate::log::commit::{Change, CompletionNotifier, UnsyncedBatch};
 use crate::log::end::LogEnd;
 use crate::log::in_flight::InFlightWrite;
 use crate::log::reserve::SpaceClaim;
-use crate::log::{Appender, Effect, Operation, Segment};
+use crate::log::{Appender, Operation, Segment, WriteEffect};
 use crate::options::Durability;
 use crate::ordered::{LOOKUP_BATCH_SIZE, RecordContent};
 use crate::reclaim::{Guard, pin};
 use crate::record::RecordKind;
 use crate::replicated::tables::Replicas;
 use crate::store::contents::StoreContents;
-use crate::store::deadline::{DeadlineDraft, ReusedValues};
-use crate::store::group_commit::Committer;
-use crate::store::previous::{self, LookupKey, PreviousRecord};
-use crate::store::requirement::{CheckedRequirements, Requirements};
-use crate::store::syncer::Syncer;
-use crate::store::turns::WriteAdmission;
+use crate::store::transaction::turns::WriteAdmission;
+use crate::store::write::deadline::{PendingLogOperation, ReusedValues};
+use crate::store::write::group_commit::Committer;
+use crate::store::write::previous::{LookupKey, PreviousRecord};
+use crate::store::write::requirement::{RequirementCheckResult, Requirements};
+use crate::store::write::syncer::Syncer;
 
 /// The capacity to which the reusable buffer of changes is shrunk after a large batch.
 const CHANGES_KEPT: usize = 8192;
@@ -74,9 +89,9 @@ pub(super) struct BatchLookup {
 }
 
 impl BatchWriter {
-    /// Runs `write` once no transaction has [exclusive write access](super::turns). If the disk is
+    /// Runs `write` once no transaction has [exclusive write access](crate::store::transaction::turns). If the disk is
     /// full, frees space and retries.
-    pub(super) fn run_when_admitted<T>(
+    pub(super) fn with_write_admission<T>(
         &self,
         claim: impl FnOnce() -> SpaceClaim,
         write: impl FnMut() -> Result<T>,
@@ -88,21 +103,25 @@ impl BatchWriter {
     /// Writes a batch, returning once it has been applied and is as durable as the options require.
     pub fn write(&self, operations: &[Operation<'_>]) -> Result<Sequence> {
         if !self.applies_after_sync() {
-            let last = self.write_unsynced(operations, batch_claim(operations))?;
+            let last = self.write_unsynced(operations, space_claim_for_batch(operations))?;
             return self.sync_if_asked().map(|()| last);
         }
-        self.run_when_admitted(|| batch_claim(operations), || self.write_synced(operations))
+        self.with_write_admission(
+            || space_claim_for_batch(operations),
+            || self.write_synced(operations),
+        )
     }
 
     fn write_synced(&self, operations: &[Operation<'_>]) -> Result<Sequence> {
         self.check_operations(operations)?;
         let guard = pin();
-        let seen = self.look_up(&guard, operations)?;
+        let seen = self.look_up_previous_records(&guard, operations)?;
         let mut appender = self.log_end.lock();
         drop(guard);
-        let appended = self.append_pending(&mut appender, operations, seen, Completion::Thread);
+        let appended =
+            self.append_pending(&mut appender, operations, seen, CompletionNotifier::Thread);
         let last = appended.map_err(|(error, _)| error)?;
-        self.committer.await_commit(appender).map(|()| last)
+        self.committer.wait_for_commit(appender).map(|()| last)
     }
 
     /// Appends a batch and applies it without waiting for the disk.
@@ -111,7 +130,7 @@ impl BatchWriter {
         operations: &[Operation<'_>],
         claim: SpaceClaim,
     ) -> Result<Sequence> {
-        self.run_when_admitted(|| claim, || self.try_to_write_unsynced(operations, claim))
+        self.with_write_admission(|| claim, || self.try_to_write_unsynced(operations, claim))
     }
 
     fn try_to_write_unsynced(
@@ -121,19 +140,20 @@ impl BatchWriter {
     ) -> Result<Sequence> {
         self.check_operations(operations)?;
         let guard = pin();
-        let seen = BatchLookup { claim, ..self.look_up(&guard, operations)? };
+        let seen = BatchLookup { claim, ..self.look_up_previous_records(&guard, operations)? };
         let mut appender = self.log_end.lock();
         if !appender.in_flight.is_empty() {
             // Earlier writes are still waiting for a sync before being applied, so queue this one
             // after them to preserve the order.
             drop(guard);
-            let appended = self.append_pending(&mut appender, operations, seen, Completion::Thread);
+            let appended =
+                self.append_pending(&mut appender, operations, seen, CompletionNotifier::Thread);
             let last = appended.map_err(|(error, _)| error)?;
-            return self.committer.await_commit(appender).map(|()| last);
+            return self.committer.wait_for_commit(appender).map(|()| last);
         }
         let last = self.append_and_apply(&mut appender, operations, seen, &guard)?;
         drop((appender, guard));
-        self.syncer.after_write();
+        self.syncer.run_post_write_maintenance();
         Ok(last)
     }
 
@@ -146,11 +166,11 @@ impl BatchWriter {
         done: Box<dyn FnOnce(Result<Sequence>) + Send>,
     ) {
         if !self.applies_after_sync() {
-            return done(self.write_if_requirements_hold(requirements, operations));
+            return done(self.write_if_requirements_met(requirements, operations));
         }
         let mut done = Some(done);
-        let submitted = self.run_when_admitted(
-            || batch_claim(operations),
+        let submitted = self.with_write_admission(
+            || space_claim_for_batch(operations),
             || {
                 self.check_operations(operations)
                     .and_then(|()| self.submit_once(requirements, operations, &mut done))
@@ -169,26 +189,29 @@ impl BatchWriter {
         operations: &[Operation<'_>],
         done: &mut Option<Box<dyn FnOnce(Result<Sequence>) + Send>>,
     ) -> Result<()> {
-        let seen = self.look_up(&pin(), operations)?;
-        let CheckedRequirements { mut appender, answer, .. } =
+        let seen = self.look_up_previous_records(&pin(), operations)?;
+        let RequirementCheckResult { mut appender, answer, .. } =
             self.check_requirements(requirements, operations)?;
         let Some(call) = done.take() else { return Ok(()) };
         if let Some(answer) = answer {
             let call = Box::new(move |outcome: Result<Sequence>| call(outcome.and(answer)));
-            appender.gathered.pending.push(UnsyncedBatch::without_changes(Completion::Call(call)));
+            appender
+                .gathered
+                .pending
+                .push(UnsyncedBatch::without_changes(CompletionNotifier::Call(call)));
             self.committer.ensure_leader(appender);
             return Ok(());
         }
-        match self.append_pending(&mut appender, operations, seen, Completion::Call(call)) {
+        match self.append_pending(&mut appender, operations, seen, CompletionNotifier::Call(call)) {
             Ok(_) => {
                 self.committer.ensure_leader(appender);
                 Ok(())
             }
-            Err((error, Completion::Call(call))) => {
+            Err((error, CompletionNotifier::Call(call))) => {
                 *done = Some(call);
                 Err(error)
             }
-            Err((error, Completion::Thread)) => Err(error),
+            Err((error, CompletionNotifier::Thread)) => Err(error),
         }
     }
 
@@ -197,7 +220,7 @@ impl BatchWriter {
     /// A replicated store applies its rare unreplicated writes immediately. This ensures that only
     /// replicated log entries can be in the log without being in the index.
     fn applies_after_sync(&self) -> bool {
-        self.durability == Durability::Always && !self.replicas.in_use()
+        self.durability == Durability::Always && !self.replicas.is_in_use()
     }
 
     /// Syncs an applied write if it must be durable before it is acknowledged.
@@ -213,7 +236,7 @@ impl BatchWriter {
     ) -> Result<Sequence> {
         self.check_operations(operations)?;
         let guard = pin();
-        let seen = self.look_up(&guard, operations)?;
+        let seen = self.look_up_previous_records(&guard, operations)?;
         self.write_with_lookup(appender, operations, seen, guard)
     }
 
@@ -229,13 +252,14 @@ impl BatchWriter {
         if !self.applies_after_sync() {
             let last = self.append_and_apply(&mut appender, operations, seen, &guard)?;
             drop((appender, guard));
-            self.syncer.after_write();
+            self.syncer.run_post_write_maintenance();
             return self.sync_if_asked().map(|()| last);
         }
         drop(guard);
-        let appended = self.append_pending(&mut appender, operations, seen, Completion::Thread);
+        let appended =
+            self.append_pending(&mut appender, operations, seen, CompletionNotifier::Thread);
         let last = appended.map_err(|(error, _)| error)?;
-        self.committer.await_commit(appender).map(|()| last)
+        self.committer.wait_for_commit(appender).map(|()| last)
     }
 
     pub fn check_operations(&self, operations: &[Operation<'_>]) -> Result<()> {
@@ -254,11 +278,11 @@ impl BatchWriter {
         };
         for operation in operations {
             let longest = match operation.effect {
-                Effect::Set { value, .. } => {
+                WriteEffect::Set { value, .. } => {
                     check("value", value.len(), self.max_value_length)?;
                     self.max_key_length
                 }
-                Effect::Remove => crate::limits::MAX_KEY_LENGTH,
+                WriteEffect::Remove => crate::limits::MAX_KEY_LENGTH,
             };
             check("key", operation.key.len(), longest)?;
         }
@@ -279,31 +303,31 @@ impl BatchWriter {
 
     /// Fails if corruption prevents the current record of one of the keys from being identified, in
     /// which case the operations could not be applied.
-    pub fn check_keys(&self, operations: &[Operation<'_>]) -> Result<()> {
+    pub fn check_keys_readable(&self, operations: &[Operation<'_>]) -> Result<()> {
         self.find_all(&pin(), operations).map(drop)
     }
 
     /// Looks up the keys' current records before the appender is locked. This detects corruption
     /// while the write can still be rejected, and warms the CPU cache. A `Set` may skip a record
     /// that is not in memory; see [`blind`](crate::keyspaces::blind).
-    pub(super) fn look_up(
+    pub(super) fn look_up_previous_records(
         &self,
         guard: &Guard,
         operations: &[Operation<'_>],
     ) -> Result<BatchLookup> {
         let keys = self.find_all(guard, operations)?;
         let held = |(number, operation): (usize, &Operation<'_>)| {
-            Some((number, self.hold_value(guard, operation, keys.get(number))?))
+            Some((number, self.hold_value_if_reusable(guard, operation, keys.get(number))?))
         };
         let values = operations.iter().enumerate().filter_map(held).collect();
-        Ok(BatchLookup { keys, values, claim: batch_claim(operations) })
+        Ok(BatchLookup { keys, values, claim: space_claim_for_batch(operations) })
     }
 
     fn find_all(&self, guard: &Guard, operations: &[Operation<'_>]) -> Result<SeenKeys> {
         let contents = &*self.contents;
         let keyspace_of = |operation: &Operation<'_>| contents.keyspace(operation.keyspace, guard);
         let is_blind = |operation: &Operation<'_>, wanted: LookupKey<'_>| {
-            matches!(operation.effect, Effect::Set { .. })
+            matches!(operation.effect, WriteEffect::Set { .. })
                 && previous::should_skip_read(contents, &self.replicas, guard, wanted)
         };
         if let [operation] = operations {
@@ -327,7 +351,7 @@ impl BatchWriter {
                     key => wanted.push(key),
                 }
             }
-            previous::find_batch(contents, guard, &wanted, &mut found)?;
+            previous::find_previous_records(contents, guard, &wanted, &mut found)?;
             unread
                 .into_iter()
                 .for_each(|(at, hash)| found.insert(at, PreviousRecord::without_lookup(hash)));
@@ -358,16 +382,16 @@ impl BatchWriter {
             let operation = &operations[number];
             let PreviousRecord { hash, record: old, way, is_blind } = seen.keys.get(number);
             let (kind, value, expires_at) = match operation.effect {
-                Effect::Set { value, expires_at, .. } => {
-                    segment.add_expiring(u64::from(expires_at.is_some()));
+                WriteEffect::Set { value, expires_at, .. } => {
+                    segment.add_expiring_records(u64::from(expires_at.is_some()));
                     if seen.values.get(number).is_some() {
-                        segment.mark_has_deadlines();
+                        segment.set_has_deadline_records();
                         (RecordKind::Deadline, value.len(), expires_at)
                     } else {
                         (RecordKind::Set, value.len(), expires_at)
                     }
                 }
-                Effect::Remove => (RecordKind::Remove, 0, None),
+                WriteEffect::Remove => (RecordKind::Remove, 0, None),
             };
             user_bytes += (operation.key.len() + value) as u64;
             let content = RecordContent::from_effect(kind, operation.effect);
@@ -397,7 +421,7 @@ impl BatchWriter {
             true => appender.append(operations, claim, note),
             false => {
                 let drafts = seen.values.to_log_operations(operations.iter().copied());
-                appender.append(&drafts.collect::<Vec<DeadlineDraft<'_>>>(), claim, note)
+                appender.append(&drafts.collect::<Vec<PendingLogOperation<'_>>>(), claim, note)
             }
         };
         appender.changes = changes;
@@ -417,8 +441,8 @@ impl BatchWriter {
         }
         let removed = (0..operations.len()).filter_map(|number| seen.keys.get(number).record);
         let longest = removed.map(|(_, length)| length).max().unwrap_or(0);
-        batch_claim(operations) == SpaceClaim::Remove
-            && longest > reserve.bytes_guaranteed_for_compaction() / 2
+        space_claim_for_batch(operations) == SpaceClaim::Remove
+            && longest > reserve.guaranteed_compaction_bytes() / 2
     }
 
     /// Appends a batch and applies it immediately. This is used when writes need not be synced
@@ -435,7 +459,7 @@ impl BatchWriter {
         let keys = operations.iter().map(|operation| operation.key);
         self.contents.apply(keys.zip(appender.changes.iter().copied()), guard)?;
         for segment in appender.filled.iter().chain(appender.active_segment()) {
-            segment.set_applied_offset(self.replicas.applied_end(segment));
+            segment.set_applied_offset(self.replicas.applied_end_offset(segment));
         }
         self.contents.segments.set_applied_sequence(self.replicas.applied_sequence(last));
         Ok(last)
@@ -446,7 +470,7 @@ impl BatchWriter {
     pub fn write_conversion_batch(&self, operations: &[Operation<'_>]) -> Result<()> {
         self.check_operations(operations)?;
         let guard = pin();
-        let seen = self.look_up(&guard, operations)?;
+        let seen = self.look_up_previous_records(&guard, operations)?;
         let mut appender = self.log_end.lock();
         self.append_and_apply(&mut appender, operations, seen, &guard)?;
         drop(appender);
@@ -458,8 +482,8 @@ impl BatchWriter {
         appender: &mut Appender,
         operations: &[Operation<'_>],
         seen: BatchLookup,
-        completion: Completion,
-    ) -> std::result::Result<Sequence, (Error, Completion)> {
+        completion: CompletionNotifier,
+    ) -> std::result::Result<Sequence, (Error, CompletionNotifier)> {
         let last = match self.append(appender, operations, &seen) {
             Ok(last) => last,
             Err(error) => return Err((error, completion)),

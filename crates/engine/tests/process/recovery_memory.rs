@@ -7,7 +7,7 @@ use aryavarth::disk::sim::{CrashPlan, SimDisk};
 use aryavarth::{Durability, Keyspace, KvStore, Options, WriteBatch};
 
 fn open(disk: &SimDisk) -> KvStore {
-    let options = Options::tiny().durability(Durability::Os).disk(Arc::new(disk.clone()));
+    let options = Options::tiny_for_tests().durability(Durability::Os).disk(Arc::new(disk.clone()));
     KvStore::open_with("/store", options).unwrap()
 }
 

@@ -16,7 +16,7 @@ use aryavarth::Durability;
 use aryavarth::disk::Disk;
 use aryavarth::disk::sim::SimDisk;
 
-use crate::common::model::{Contents, History, WorkloadStep};
+use crate::common::model::{Contents, WorkloadHistory, WorkloadStep};
 use crate::common::workloads;
 use every_call::ExhaustiveCrashTest;
 
@@ -24,8 +24,8 @@ fn new_disk() -> SimDisk {
     SimDisk::with_seed(1)
 }
 
-fn history(steps: Vec<WorkloadStep>) -> History {
-    History::new(Contents::default(), steps, new_disk().wall_clock())
+fn history(steps: Vec<WorkloadStep>) -> WorkloadHistory {
+    WorkloadHistory::new(Contents::default(), steps, new_disk().wall_clock())
 }
 
 const INTERVAL: Durability = Durability::Interval(Duration::from_millis(10));
@@ -112,14 +112,15 @@ fn blind_writes_in_other_workloads() {
     for steps in [
         workloads::maintenance_workload(),
         workloads::deadline_workload(),
-        workloads::random_mix(40, 1),
+        workloads::random_workload(40, 1),
     ] {
         ExhaustiveCrashTest::new(&history(steps), Durability::Os, new_disk).run();
     }
 }
 
 fn long_mix(durability: Durability) {
-    ExhaustiveCrashTest::new(&history(workloads::random_mix(40, 1)), durability, new_disk).run();
+    ExhaustiveCrashTest::new(&history(workloads::random_workload(40, 1)), durability, new_disk)
+        .run();
 }
 
 #[test]

@@ -15,7 +15,7 @@ use aryavarth::{
 };
 
 fn open(disk: &SimDisk) -> KvStore {
-    KvStore::open_with(STORE, Options::tiny().disk(Arc::new(disk.clone()))).unwrap()
+    KvStore::open_with(STORE, Options::tiny_for_tests().disk(Arc::new(disk.clone()))).unwrap()
 }
 
 fn id(term: u64, index: u64) -> EntryId {
@@ -68,7 +68,7 @@ fn after_reopening_the_index_has_what_is_known_to_be_committed() {
     let log = store.create_replica(ShardId(1)).unwrap();
     log.save_vote(b"term 1 for node 1").unwrap();
     set(&log, 1, 0, "a", "1");
-    log.save_committed(id(1, 0)).unwrap();
+    log.save_commit_index(id(1, 0)).unwrap();
     log.apply(EntryIndex(0)).unwrap();
     set(&log, 1, 1, "a", "2");
     drop(log);
@@ -97,13 +97,13 @@ fn what_is_truncated_never_comes_back() {
     log.truncate_after(Some(EntryIndex(0))).unwrap();
     assert_eq!(indexes(&log), [0]);
     set(&log, 2, 1, "c", "3");
-    log.save_committed(id(2, 1)).unwrap();
+    log.save_commit_index(id(2, 1)).unwrap();
     log.apply(EntryIndex(1)).unwrap();
     // Fill several segments, so that compaction rewrites the one containing the truncated entry.
     for index in 2..60 {
         set(&log, 2, index, "filler", &"x".repeat(200));
     }
-    log.save_committed(id(2, 59)).unwrap();
+    log.save_commit_index(id(2, 59)).unwrap();
     log.apply(EntryIndex(59)).unwrap();
     log.purge(id(2, 50)).unwrap();
     let check = |store: &KvStore| {
@@ -167,7 +167,7 @@ fn a_replica_that_is_forgotten_leaves_values_and_nothing_else() {
     log.reset(id(4, 100), Some((id(3, 7), b"members"))).unwrap();
     set(&log, 4, 101, "a", "2");
     log.apply(EntryIndex(101)).unwrap();
-    log.save_committed(id(4, 101)).unwrap();
+    log.save_commit_index(id(4, 101)).unwrap();
     set(&log, 4, 102, "a", "3");
     drop(log);
     store.close().unwrap();
@@ -189,12 +189,12 @@ fn a_recreated_replica_starts_empty_even_after_a_restart() {
         log.save_vote(b"term 2").unwrap();
         (0..8).for_each(|index| set(&log, 2, index, "a", "old"));
         log.apply(EntryIndex(5)).unwrap();
-        log.save_committed(id(2, 5)).unwrap();
+        log.save_commit_index(id(2, 5)).unwrap();
         log.remove_replica().unwrap();
         assert_eq!(store.shards_with_leftover_keys(), [ShardId(1)]);
         store.remove("a").unwrap();
         if cleared {
-            store.record_keys_cleared(ShardId(1)).unwrap();
+            store.mark_leftover_keys_cleared(ShardId(1)).unwrap();
             assert!(store.shards_with_leftover_keys().is_empty());
         }
         drop(log);
@@ -217,7 +217,7 @@ fn a_recreated_replica_starts_empty_even_after_a_restart() {
         let log = store.create_replica(ShardId(1)).unwrap();
         (0..3).for_each(|index| set(&log, 3, index, "a", &format!("new {index}")));
         log.apply(EntryIndex(1)).unwrap();
-        log.save_committed(id(3, 1)).unwrap();
+        log.save_commit_index(id(3, 1)).unwrap();
         set(&log, 3, 3, "b", "1");
         drop(log);
         store.close().unwrap();
@@ -263,8 +263,10 @@ fn oversized_votes_and_configurations_are_rejected() {
     assert!(matches!(log.append(&[entry]), Err(Error::TooLarge { what: "configuration", .. })));
     assert_eq!(log.state().unwrap().last, None);
     assert_eq!(store.stats().keys, 0);
-    let os =
-        KvStore::open_with("/os", Options::tiny().durability(Durability::Os).disk(Arc::new(disk)));
+    let os = KvStore::open_with(
+        "/os",
+        Options::tiny_for_tests().durability(Durability::Os).disk(Arc::new(disk)),
+    );
     assert!(os.unwrap().replicated_shards().is_empty());
 }
 

@@ -20,7 +20,7 @@ fn what_is_set_is_there_after_reopening() {
     let directory = tempfile::tempdir().unwrap();
     for options in [
         Options::default(),
-        Options::tiny(),
+        Options::tiny_for_tests(),
         Options::default().durability(Durability::Os),
         Options::default().durability(Durability::Interval(Duration::from_millis(5))),
     ] {
@@ -43,7 +43,7 @@ fn what_is_set_is_there_after_reopening() {
 fn many_keys_survive_rotation_compaction_and_checkpoint() {
     let directory = tempfile::tempdir().unwrap();
     let mut model = BTreeMap::new();
-    let options = Options::tiny().durability(Durability::Os);
+    let options = Options::tiny_for_tests().durability(Durability::Os);
     let mut store = KvStore::open_with(directory.path(), options.clone()).unwrap();
     for round in 0..6u32 {
         for i in 0..500u32 {
@@ -178,12 +178,12 @@ fn a_panic_amid_an_export_stops_no_maintenance() {
 #[test]
 fn keys_expire() {
     let disk = std::sync::Arc::new(SimDisk::with_seed(1));
-    let store = KvStore::open_with("/store", Options::tiny().disk(disk.clone())).unwrap();
+    let store = KvStore::open_with("/store", Options::tiny_for_tests().disk(disk.clone())).unwrap();
     let soon = SetOptions::new().expire_in(Duration::from_millis(30));
     store.set_with("k", "v", soon).unwrap();
-    disk.advance(Duration::from_millis(29));
+    disk.advance_clocks(Duration::from_millis(29));
     assert!(store.get_entry("k").unwrap().unwrap().expires_at.is_some());
-    disk.advance(Duration::from_millis(1));
+    disk.advance_clocks(Duration::from_millis(1));
     assert_eq!(store.get("k").unwrap(), None);
     assert!(!store.contains("k").unwrap());
     assert!(!store.remove("k").unwrap());
@@ -198,7 +198,7 @@ fn a_backup_is_a_point_in_time_copy() {
     let first = directory.path().join("a");
     let second = directory.path().join("b");
     let third = directory.path().join("c");
-    let store = KvStore::open_with(&first, Options::tiny()).unwrap();
+    let store = KvStore::open_with(&first, Options::tiny_for_tests()).unwrap();
     for i in 0..300 {
         store.set(format!("k{i}"), format!("v{i}")).unwrap();
     }
@@ -221,7 +221,7 @@ fn a_backup_is_a_point_in_time_copy() {
 #[test]
 fn an_export_is_in_the_order_of_writing() {
     let directory = tempfile::tempdir().unwrap();
-    let store = KvStore::open_with(directory.path(), Options::tiny()).unwrap();
+    let store = KvStore::open_with(directory.path(), Options::tiny_for_tests()).unwrap();
     for i in 0..200 {
         store.set(format!("k{i}"), "old").unwrap();
     }
@@ -249,7 +249,8 @@ fn a_second_opening_is_refused() {
 #[test]
 fn limits_are_errors() {
     let directory = tempfile::tempdir().unwrap();
-    let options = Options::tiny().max_value_length(10).maintenance(Maintenance::Background);
+    let options =
+        Options::tiny_for_tests().max_value_length(10).maintenance(Maintenance::Background);
     let store = KvStore::open_with(directory.path(), options).unwrap();
     assert!(matches!(store.set([0; 65537], "v"), Err(Error::TooLarge { what: "key", .. })));
     assert!(matches!(store.set("k", [0; 11]), Err(Error::TooLarge { what: "value", .. })));
@@ -264,7 +265,7 @@ fn limits_are_errors() {
 #[test]
 fn a_corrupt_value_may_be_overwritten() {
     let disk = std::sync::Arc::new(SimDisk::with_seed(1));
-    let options = Options::tiny().disk(disk.clone());
+    let options = Options::tiny_for_tests().disk(disk.clone());
     let store = KvStore::open_with("/store", options.clone()).unwrap();
     for i in 0..100 {
         store.set(format!("key{i}"), vec![b'v'; 50]).unwrap();
@@ -283,7 +284,7 @@ fn a_corrupt_value_may_be_overwritten() {
 #[test]
 fn a_compaction_cut_by_a_read_error_leaves_nothing_behind() {
     let disk = std::sync::Arc::new(SimDisk::with_seed(1));
-    let options = Options::tiny().segment_size(1 << 20).disk(disk.clone());
+    let options = Options::tiny_for_tests().segment_size(1 << 20).disk(disk.clone());
     let store = KvStore::open_with("/store", options).unwrap();
     for i in 0..1500 {
         store.set(format!("key{i}"), vec![b'v'; 500]).unwrap();

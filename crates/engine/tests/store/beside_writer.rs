@@ -91,13 +91,13 @@ fn a_writer_starts_and_ends_while_there_is_a_snapshot() {
     let open = |options: Options| KvStore::open_with(directory.path(), options);
     let missing = open(Options::default().snapshot());
     assert!(matches!(missing, Err(Error::NoStore { .. })), "{missing:?}");
-    let writer = open(Options::tiny()).unwrap();
+    let writer = open(Options::tiny_for_tests()).unwrap();
     writer.set("long", [7_u8; 3000]).unwrap();
     let snapshot = open(Options::default().snapshot()).unwrap();
     assert!(matches!(snapshot.set("a", "1"), Err(Error::ReadOnly { .. })));
     let value = snapshot.get_pinned("long").unwrap().unwrap();
     writer.close().unwrap();
-    let writer = open(Options::tiny()).unwrap();
+    let writer = open(Options::tiny_for_tests()).unwrap();
     (0..9_u8).for_each(|number| writer.set("long", [number; 3000]).unwrap());
     writer.compact().unwrap();
     writer.close().unwrap();

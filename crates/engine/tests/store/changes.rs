@@ -9,7 +9,7 @@ use aryavarth::{
 const HOUR: Duration = Duration::from_secs(3600);
 
 fn keeping() -> Options {
-    Options::tiny().durability(Durability::Os).keep_changes(HOUR)
+    Options::tiny_for_tests().durability(Durability::Os).keep_changes(HOUR)
 }
 
 fn shown(change: aryavarth::Result<Change>) -> String {

@@ -16,7 +16,7 @@ use aryavarth_testkit::eventually;
 const KEYS: u64 = 600;
 
 fn options(disk: &SimDisk, compression: Compression) -> Options {
-    let options = Options::tiny().segment_size(128 << 10).compression(compression);
+    let options = Options::tiny_for_tests().segment_size(128 << 10).compression(compression);
     options.durability(aryavarth::Durability::Os).disk(Arc::new(disk.clone()))
 }
 

@@ -232,7 +232,7 @@ fn no_update_of_a_counter_is_lost() {
 #[test]
 fn an_update_may_read_the_store_remove_the_key_and_keep_its_expiry() {
     let disk = SimDisk::new();
-    let options = Options::tiny().disk(Arc::new(disk.clone()));
+    let options = Options::tiny_for_tests().disk(Arc::new(disk.clone()));
     let store = KvStore::open_with("/store", options).unwrap();
     store.set_with("k", "1", SetOptions::new().expire_in(Duration::from_secs(9))).unwrap();
     store.update("other", |_| Some("x")).unwrap();
@@ -241,7 +241,7 @@ fn an_update_may_read_the_store_remove_the_key_and_keep_its_expiry() {
         Some([current.unwrap(), &other.unwrap()].concat())
     });
     assert_eq!(updated.unwrap().unwrap(), b"1x");
-    disk.advance(Duration::from_secs(10));
+    disk.advance_clocks(Duration::from_secs(10));
     assert_eq!(store.get("k").unwrap(), None);
     assert_eq!(store.update("other", |_| None::<&str>).unwrap(), None);
     assert_eq!(store.update("other", |current| current.map(|_| "seen")).unwrap(), None);
@@ -251,19 +251,19 @@ fn an_update_may_read_the_store_remove_the_key_and_keep_its_expiry() {
 #[test]
 fn a_swap_keeps_or_sets_the_expiry_and_returns_what_is_there() {
     let disk = SimDisk::new();
-    let options = Options::tiny().disk(Arc::new(disk.clone()));
+    let options = Options::tiny_for_tests().disk(Arc::new(disk.clone()));
     let store = KvStore::open_with("/store", options).unwrap();
     let seconds = Duration::from_secs;
     store.set_with("lock", "me", SetOptions::new().expire_in(seconds(10))).unwrap();
     let if_mine = SetOptions::new().only_if(Expected::Value(b"me"));
     assert!(store.set_with("lock", "me", if_mine.keep_expiry()).unwrap().is_written());
-    disk.advance(seconds(9));
+    disk.advance_clocks(seconds(9));
     assert!(store.set_with("lock", "me", if_mine.expire_in(seconds(10))).unwrap().is_written());
-    disk.advance(seconds(9));
+    disk.advance_clocks(seconds(9));
     let if_yours = SetOptions::new().only_if(Expected::Value(b"you"));
     let current = store.get_entry("lock").unwrap();
     assert!(current.is_some());
     assert_eq!(store.set_with("lock", "you", if_yours).unwrap(), SetOutcome::Declined(current));
-    disk.advance(seconds(1));
+    disk.advance_clocks(seconds(1));
     assert_eq!(store.set_with("lock", "me", if_mine).unwrap(), SetOutcome::Declined(None));
 }

@@ -4,14 +4,14 @@
 use std::path::Path;
 
 use aryavarth::{Error, KvStore};
-use aryavarth_testkit::eventually_some;
+use aryavarth_testkit::wait_for_value;
 
 fn assert_noticed(delete: impl FnOnce(&Path)) {
     let scratch = tempfile::tempdir().unwrap();
     let store = KvStore::open(scratch.path().join("store")).unwrap();
     store.set("key", "value").unwrap();
     delete(&scratch.path().join("store"));
-    let refused = eventually_some("a write is refused", || store.set("key", "other").err());
+    let refused = wait_for_value("a write is refused", || store.set("key", "other").err());
     // An I/O error is also acceptable, because a write may hit a missing file before the deletion
     // check notices it.
     let is_noticed = matches!(&refused, Error::Fenced { cause } if cause.contains("deleted"));

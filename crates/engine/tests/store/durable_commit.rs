@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, mpsc};
 use std::time::Duration;
 
-use aryavarth::disk::sim::{CallKind, CrashPlan, FailedSync, Fault, SimDisk};
+use aryavarth::disk::sim::{CallKind, CrashPlan, Fault, SimDisk, SyncFailureMode};
 use aryavarth::disk::{Access, Disk, DiskFile, DiskLock, LockError};
 use aryavarth::{
     Error, Keyspace, KvStore, Maintenance, Options, SetOptions, Transaction, UnixMillis, WriteBatch,
@@ -197,7 +197,7 @@ impl Fixture {
 
 fn survivors_of(disk: &GatedDisk) -> KvStore {
     let image = disk.inner.crashed_image(CrashPlan::LoseUnsynced);
-    KvStore::open_with("/store", Options::tiny().disk(Arc::new(image))).unwrap()
+    KvStore::open_with("/store", Options::tiny_for_tests().disk(Arc::new(image))).unwrap()
 }
 
 /// Sleeps long enough for an unblocked thread to finish. If the sleep is too short, a test may miss
@@ -311,7 +311,7 @@ fn a_transaction_is_not_repeated_until_the_sync_of_a_value_that_has_expired() {
     std::thread::scope(|scope| {
         scope.spawn(|| store.transaction(|tx| tx.set_expiring(store, "first", "2", soon)).unwrap());
         bench.wait_for_bytes(start + 6);
-        bench.disk.inner.advance(Duration::from_millis(200));
+        bench.disk.inner.advance_clocks(Duration::from_millis(200));
         let reader = scope.spawn(|| {
             store.transaction(|tx| {
                 runs.fetch_add(1, Ordering::SeqCst);
@@ -323,7 +323,7 @@ fn a_transaction_is_not_repeated_until_the_sync_of_a_value_that_has_expired() {
         // Keep advancing the simulated clock, because after such a slow sync the next commit waits
         // for more writers to join.
         while !reader.is_finished() {
-            bench.disk.inner.advance(Duration::from_millis(1));
+            bench.disk.inner.advance_clocks(Duration::from_millis(1));
             std::thread::sleep(Duration::from_millis(1));
         }
         assert_eq!(reader.join().unwrap().unwrap(), None);
@@ -440,7 +440,7 @@ fn a_declined_write_waits_for_the_sync_of_the_write_it_depends_on() {
 fn when_the_sync_fails_no_batch_of_its_group_is_acknowledged_or_refused() {
     let bench = Fixture::new(Maintenance::Background);
     bench.gate().set(true);
-    bench.disk.inner.fail_next(CallKind::Sync, Fault::SyncFails(FailedSync::Dropped));
+    bench.disk.inner.fail_next(CallKind::Sync, Fault::SyncFails(SyncFailureMode::Dropped));
     let start = bench.bytes();
     let once = SetOptions::new().only_if_absent();
     std::thread::scope(|scope| {

@@ -33,7 +33,7 @@ fn after_a_kill_and_a_clock_that_jumps_back() {
     let disk = SimDisk::new();
     let store = open_with_a_key(&disk);
     let start = disk.wall_clock();
-    disk.advance(Duration::from_secs(1));
+    disk.advance_clocks(Duration::from_secs(1));
     assert_eq!(store.get("key").unwrap(), None);
     for plan in disk.crash_plans() {
         let image = disk.crashed_image(plan);
@@ -59,7 +59,8 @@ fn the_clock_of_a_backup_is_not_ahead() {
     let disk = SimDisk::new();
     let store = open_with_a_key(&disk);
     store.backup("/backup").unwrap();
-    let backup = KvStore::open_with("/backup", Options::tiny().disk(Arc::new(disk.clone())));
+    let backup =
+        KvStore::open_with("/backup", Options::tiny_for_tests().disk(Arc::new(disk.clone())));
     assert_eq!(backup.unwrap().get("key").unwrap(), store.get("key").unwrap());
     assert!(store.get("key").unwrap().is_some());
 }
@@ -67,13 +68,15 @@ fn the_clock_of_a_backup_is_not_ahead() {
 #[test]
 fn after_a_clean_shutdown_with_manual_maintenance() {
     let disk = SimDisk::new();
-    let open =
-        || KvStore::open_with("/store", Options::tiny().disk(Arc::new(disk.clone()))).unwrap();
+    let open = || {
+        KvStore::open_with("/store", Options::tiny_for_tests().disk(Arc::new(disk.clone())))
+            .unwrap()
+    };
     let store = open();
     store.set_with("key", "1", SetOptions::new().expire_in(Duration::from_secs(5))).unwrap();
     store.close().unwrap();
     let start = disk.wall_clock();
-    disk.advance(Duration::from_secs(6));
+    disk.advance_clocks(Duration::from_secs(6));
     let store = open();
     assert_eq!(store.get("key").unwrap(), None);
     store.close().unwrap();

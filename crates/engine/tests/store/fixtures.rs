@@ -135,19 +135,19 @@ fn kvs1_with_a_line_that_is_no_command_is_left_alone() {
 #[test]
 fn a_converted_store_keeps_its_folder_and_its_copies_have_that_of_new_stores() {
     let copy = copy_of("kvs1/cmd");
-    let store = KvStore::open_with(copy.path(), Options::tiny()).unwrap();
+    let store = KvStore::open_with(copy.path(), Options::tiny_for_tests()).unwrap();
     store.set("new", "1").unwrap();
     let expected = lines(&store);
-    let beside = KvStore::open_with(copy.path(), Options::tiny().snapshot()).unwrap();
+    let beside = KvStore::open_with(copy.path(), Options::tiny_for_tests().snapshot()).unwrap();
     assert_eq!(lines(&beside), expected);
     let scratch = tempfile::tempdir().unwrap();
     let backup = scratch.path().join("backup");
     let restored = scratch.path().join("restored");
     store.backup(&backup).unwrap();
     store.close().unwrap();
-    aryavarth::restore(&backup, &restored, &Options::tiny(), |_| {}).unwrap();
+    aryavarth::restore(&backup, &restored, &Options::tiny_for_tests(), |_| {}).unwrap();
     for directory in [copy.path(), &backup, &restored] {
-        let store = KvStore::open_with(directory, Options::tiny()).unwrap();
+        let store = KvStore::open_with(directory, Options::tiny_for_tests()).unwrap();
         assert_eq!(lines(&store), expected);
     }
     assert_eq!(files(copy.path()), ["kvs1-originals", "logs"]);
@@ -200,7 +200,7 @@ fn copy_of_version(version: u8) -> TempDir {
 /// Opens a store and compares it with the expected contents of the fixture for `version`.
 fn open_and_compare(directory: &Path, version: u8) -> KvStore {
     let expected = fs::read_to_string(fixture(&format!("versions/{version}/expected.txt")));
-    let store = KvStore::open_with(directory, Options::tiny()).unwrap();
+    let store = KvStore::open_with(directory, Options::tiny_for_tests()).unwrap();
     assert_eq!(lines(&store), expected.unwrap(), "version {version}");
     assert!(store.verify(|_| {}).unwrap().is_intact(), "version {version}");
     store
@@ -228,7 +228,8 @@ fn a_store_of_each_version_is_restored_without_a_checkpoint() {
         let copy = copy_of_version(version);
         let _ = fs::remove_file(copy.path().join("segments/checkpoint"));
         let restored = tempfile::tempdir().unwrap();
-        aryavarth::restore(copy.path(), restored.path(), &Options::tiny(), |_| {}).unwrap();
+        aryavarth::restore(copy.path(), restored.path(), &Options::tiny_for_tests(), |_| {})
+            .unwrap();
         open_and_compare(restored.path(), version);
     }
 }
@@ -259,7 +260,7 @@ fn a_store_of_an_unknown_version_is_refused_untouched() {
 #[ignore = "writes into the source tree"]
 fn make_fixture() {
     let directory = tempfile::tempdir().unwrap();
-    let options = Options::tiny().compression(Compression::Always);
+    let options = Options::tiny_for_tests().compression(Compression::Always);
     let store = KvStore::open_with(directory.path(), options).unwrap();
     let events = store.keyspace("events", Keyspace::ordered()).unwrap();
     let users = store.keyspace("users", Keyspace::hashed()).unwrap();

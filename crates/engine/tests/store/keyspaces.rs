@@ -12,7 +12,7 @@ use aryavarth::{
 };
 
 fn open(disk: &SimDisk) -> KvStore {
-    KvStore::open_with("/store", Options::tiny().disk(Arc::new(disk.clone()))).unwrap()
+    KvStore::open_with("/store", Options::tiny_for_tests().disk(Arc::new(disk.clone()))).unwrap()
 }
 
 fn hashed(store: &KvStore, name: &str) -> Keyspace {
@@ -166,7 +166,8 @@ fn readers_see_a_batch_in_all_keyspaces_at_once() {
 }
 
 fn check_atomic_visibility(kinds: [KeyspaceKind; 2]) {
-    let options = Options::tiny().durability(Durability::Os).disk(Arc::new(SimDisk::new()));
+    let options =
+        Options::tiny_for_tests().durability(Durability::Os).disk(Arc::new(SimDisk::new()));
     let store = KvStore::open_with("/store", options).unwrap();
     let one = store.keyspace("one", kinds[0]).unwrap();
     let two = store.keyspace("two", kinds[1]).unwrap();

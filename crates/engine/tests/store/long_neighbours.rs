@@ -49,7 +49,7 @@ fn questions_about_a_key_read_its_long_value_once() {
     store.expire_in("long", std::time::Duration::from_secs(60)).unwrap();
     let before = disk.bytes_read();
     for _ in 0..100 {
-        let found = store.reader().read_part(b"long", ValuePart::Start, |it, length| {
+        let found = store.reader().read_partial_value(b"long", ValuePart::Start, |it, length| {
             (it.value[31], it.expires_at.is_some(), length)
         });
         assert_eq!(found.unwrap(), Some((7, true, LONG)));
@@ -65,9 +65,9 @@ fn each_range_of_a_long_value_is_checked_without_the_rest() {
         (0..LONG as u32 / 4).flat_map(u32::to_be_bytes).chain(*b"the end").collect();
     store.set("long", &value).unwrap();
     let read = |at: usize| {
-        store
-            .reader()
-            .read_part(b"long", ValuePart::Range(&|_| at..at + 7), |it, _| it.value.to_vec())
+        store.reader().read_partial_value(b"long", ValuePart::Range(&|_| at..at + 7), |it, _| {
+            it.value.to_vec()
+        })
     };
     assert!(read(0).unwrap().unwrap() == value);
     for at in (4090..4100).chain([0, LONG]) {

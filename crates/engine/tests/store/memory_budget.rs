@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use aryavarth::disk::sim::SimDisk;
 use aryavarth::{
-    CacheMisses, DiskWait, Durability, Error, Keyspace, KvStore, Maintenance, Options,
+    CacheMisses, DiskWaitPolicy, Durability, Error, Keyspace, KvStore, Maintenance, Options,
 };
 
 const KEYS: usize = 4000;
@@ -133,13 +133,13 @@ fn without_waiting<T>(
 ) -> (T, usize) {
     for fetches in 0..20 {
         let before = disk.cold_reads();
-        let result = DiskWait::Refused.during(&read);
+        let result = DiskWaitPolicy::Refused.during(&read);
         assert_eq!(disk.cold_reads(), before, "the read has waited");
-        if !CacheMisses::any_recorded() {
+        if !CacheMisses::has_recorded_misses() {
             return (result.unwrap(), fetches);
         }
         assert!(matches!(result, Err(Error::NotInMemory)));
-        store.fetch(CacheMisses::take());
+        store.fetch_missed_records(CacheMisses::take());
     }
     panic!("the fetches do not help");
 }
@@ -182,11 +182,11 @@ fn one_fetch_has_all_records_of_a_scattered_range() {
 #[test]
 fn a_miss_in_a_segment_that_is_gone_is_ignored() {
     let (_, store) = cold_store(BUDGET);
-    assert!(DiskWait::Refused.during(|| store.get(key(0))).is_err());
+    assert!(DiskWaitPolicy::Refused.during(|| store.get(key(0))).is_err());
     let misses = CacheMisses::take();
     (0..KEYS).for_each(|number| store.set(key(number), "new").unwrap());
     store.compact().unwrap();
-    store.fetch(misses);
+    store.fetch_missed_records(misses);
     assert_eq!((store.get(key(0)).unwrap(), store.stats().cached_records), (Some("new".into()), 0));
 }
 
@@ -200,14 +200,14 @@ fn one_direct_fetch_serves_several_requests_and_leaves_long_records() {
     disk.evict_pages();
     let keys = [key(0), key(0), key(999), "3000".into(), "20000".into()];
     let mut all = keys.each_ref().map(|key| {
-        assert!(DiskWait::Refused.during(|| store.get(key)).is_err());
+        assert!(DiskWaitPolicy::Refused.during(|| store.get(key)).is_err());
         CacheMisses::take()
     });
     assert!(all.iter().all(CacheMisses::is_single_record));
-    store.fetch_directly(&mut all);
+    store.fetch_with_direct_io(&mut all);
     assert_eq!(all.each_ref().map(CacheMisses::is_empty), [true, true, true, true, false]);
     disk.evict_pages();
-    all.into_iter().for_each(|misses| store.fetch(misses));
+    all.into_iter().for_each(|misses| store.fetch_missed_records(misses));
     let length =
         |key| without_waiting((&disk, &store), || store.get(&key).map(|it| it.unwrap().len()));
     assert_eq!(keys.map(length), [480, 480, 480, 3000, 20_000].map(|length| (length, 0)));
@@ -219,7 +219,8 @@ fn one_fetch_reads_a_hundred_scattered_records_directly() {
     store.set("long", vec![1; 12 << 20]).unwrap();
     store.set_memory_budget(6 << 20);
     disk.evict_pages();
-    DiskWait::Refused.during(|| hot().for_each(|number| assert!(store.get(key(number)).is_err())));
-    store.fetch(CacheMisses::take());
+    DiskWaitPolicy::Refused
+        .during(|| hot().for_each(|number| assert!(store.get(key(number)).is_err())));
+    store.fetch_missed_records(CacheMisses::take());
     assert_eq!((waits_for_hot(&disk, &store), store.stats().cached_records), (0, 100));
 }

@@ -79,16 +79,16 @@ fn run(
     cases: u32,
     operations: usize,
 ) {
-    let operations = prop::collection::vec(operation::operation(), 1..operations);
+    let operations = prop::collection::vec(operation::operation_strategy(), 1..operations);
     runner(cases)
         .run(&(setup(), operations), |(setup, operations)| {
             let mut harness = Harness::open(machine(setup.reads), adjust(setup));
             for operation in &operations {
-                harness.perform(operation);
+                harness.apply_and_check(operation);
             }
-            harness.perform(&Operation::Reopen);
-            harness.perform(&Operation::Compact);
-            harness.perform(&Operation::Kill);
+            harness.apply_and_check(&Operation::Reopen);
+            harness.apply_and_check(&Operation::Compact);
+            harness.apply_and_check(&Operation::Kill);
             Ok(())
         })
         .unwrap_or_else(|error| panic!("{error}"));
@@ -118,7 +118,7 @@ fn agrees_with_a_map_on_the_real_disk() {
 /// expiry or a cleared keyspace soon makes the expected count unknown.
 #[test]
 fn counts_the_live_bytes_of_compressed_values() {
-    let operations = prop::collection::vec(operation::countable_operation(), 60);
+    let operations = prop::collection::vec(operation::known_size_operation_strategy(), 60);
     let has_compressed = Cell::new(false);
     let outcome = runner(30).run(&(setup(), operations), |(setup, operations)| {
         let setup = StoreSetup {
@@ -127,9 +127,9 @@ fn counts_the_live_bytes_of_compressed_values() {
             ..setup
         };
         let mut harness = Harness::open(TestDisk::simulated(setup.reads), setup);
-        operations.iter().for_each(|operation| harness.perform(operation));
-        harness.perform(&Operation::Iterate);
-        has_compressed.set(has_compressed.get() || harness.has_compressed());
+        operations.iter().for_each(|operation| harness.apply_and_check(operation));
+        harness.apply_and_check(&Operation::Iterate);
+        has_compressed.set(has_compressed.get() || harness.has_compressed_values());
         Ok(())
     });
     outcome.unwrap_or_else(|error| panic!("{error}"));

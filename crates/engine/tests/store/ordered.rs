@@ -16,7 +16,7 @@ use aryavarth::{
 };
 
 fn open(disk: &SimDisk) -> KvStore {
-    KvStore::open_with("/store", Options::tiny().disk(Arc::new(disk.clone()))).unwrap()
+    KvStore::open_with("/store", Options::tiny_for_tests().disk(Arc::new(disk.clone()))).unwrap()
 }
 
 fn ordered(store: &KvStore) -> Keyspace {
@@ -44,7 +44,7 @@ fn filled(disk: &SimDisk) -> (KvStore, Vec<usize>) {
             if at % 3 == 0 { options.expire_in(Duration::from_millis(5)) } else { options };
         events.set_with(key(at), [7; 20], options).unwrap();
     }
-    disk.advance(Duration::from_millis(10));
+    disk.advance_clocks(Duration::from_millis(10));
     (store, (0..3000).filter(|at| at % 3 != 0).collect())
 }
 
@@ -144,7 +144,8 @@ fn a_corrupt_record_affects_no_other_key() {
 #[test]
 fn long_batches_change_the_right_keys() {
     for durability in [Durability::Always, Durability::Os] {
-        let options = Options::tiny().durability(durability).disk(Arc::new(SimDisk::new()));
+        let options =
+            Options::tiny_for_tests().durability(durability).disk(Arc::new(SimDisk::new()));
         let store = KvStore::open_with("/store", options).unwrap();
         let events = ordered(&store);
         let mut expected = BTreeMap::new();
@@ -180,7 +181,7 @@ fn a_replicated_log_writes_to_an_ordered_keyspace() {
     let disk = SimDisk::new();
     let store = open(&disk);
     let number = KeyspaceNumber(9);
-    let events = store.numbered_keyspace(number, "events", Keyspace::ordered()).unwrap();
+    let events = store.keyspace_with_number(number, "events", Keyspace::ordered()).unwrap();
     let log = store.create_replica(ShardId(3)).unwrap();
     for index in 0..50_u64 {
         let mut batch = WriteBatch::new();

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use aryavarth::disk::sim::{PanickingDisk, SimDisk};
 use aryavarth::{Durability, Error, KvStore, Options, Result, WriteBatch};
-use aryavarth_testkit::{TIMEOUT, eventually_some};
+use aryavarth_testkit::{TIMEOUT, wait_for_value};
 
 const DIRECTORY: &str = "/store";
 
@@ -31,7 +31,7 @@ fn write(store: &KvStore, name: &str, key: &'static str) -> Receiver<Result<()>>
 
 /// Keeps writing until a write is rejected, and returns the error.
 fn refusal(store: &KvStore) -> Error {
-    eventually_some("a write is refused", || {
+    wait_for_value("a write is refused", || {
         write(store, "writer", "later").recv_timeout(TIMEOUT).expect("a write hangs").err()
     })
 }
@@ -43,7 +43,7 @@ fn check_after_panic(disk: &PanickingDisk, store: KvStore, thread: &str) {
     assert!(refused.to_string().contains(&format!("{thread} panicked")), "{refused}");
     assert_eq!(store.get("before").unwrap().as_deref(), Some(&b"1"[..]));
     let _ = store.close();
-    disk.panic_in("nobody");
+    disk.inject_panic_in_thread("nobody");
     let store = open(disk, Durability::Always);
     assert_eq!(store.get("before").unwrap().as_deref(), Some(&b"1"[..]));
     store.set("after", "3").unwrap();
@@ -60,7 +60,7 @@ fn the_threads_of_a_store_refuse_its_writes_when_they_panic() {
         let disk = machine();
         let store = open(&disk, durability);
         store.set("before", "1").unwrap();
-        disk.panic_in(thread);
+        disk.inject_panic_in_thread(thread);
         check_after_panic(&disk, store, thread);
     }
 }
@@ -70,7 +70,7 @@ fn waiting_writers_get_an_error_if_the_commit_thread_panics() {
     let disk = machine();
     let store = open(&disk, Durability::Always);
     store.set("before", "1").unwrap();
-    disk.panic_in("aryavarth-commit");
+    disk.inject_panic_in_thread("aryavarth-commit");
     let (sender, outcomes) = mpsc::channel();
     for _ in 0..100 {
         let sender = sender.clone();
@@ -90,7 +90,7 @@ fn writers_do_not_hang_on_one_that_panics_while_it_commits_for_them() {
     let disk = machine();
     let store = open(&disk, Durability::Always);
     store.set("before", "1").unwrap();
-    disk.panic_in_syncs_of("unlucky");
+    disk.inject_panic_on_sync("unlucky");
     let outcomes: Vec<_> = (0..40)
         .map(|n| write(&store, if n % 10 == 5 { "unlucky" } else { "writer" }, "key"))
         .collect();
@@ -112,7 +112,7 @@ fn a_transaction_returns_no_write_whose_sync_has_panicked() {
     let disk = machine();
     let store = open(&disk, Durability::Always);
     store.set("before", "1").unwrap();
-    disk.panic_in_syncs_of("unlucky");
+    disk.inject_panic_on_sync("unlucky");
     let outcome = write(&store, "unlucky", "key").recv_timeout(TIMEOUT);
     assert!(matches!(outcome, Err(mpsc::RecvTimeoutError::Disconnected)));
     let read = store.transaction(|tx| {

@@ -15,7 +15,7 @@ use aryavarth::{
 const STORE: &str = "/store";
 
 fn writing(disk: &SimDisk) -> Options {
-    Options::tiny().durability(Durability::Os).disk(Arc::new(disk.clone()))
+    Options::tiny_for_tests().durability(Durability::Os).disk(Arc::new(disk.clone()))
 }
 
 fn reading(disk: &SimDisk) -> Options {
@@ -172,19 +172,19 @@ fn readers_share(directory: &Path, options: &Options) {
 #[test]
 fn readers_share_a_store_and_exclude_writers() {
     readers_share(Path::new(STORE), &writing(&SimDisk::new()));
-    readers_share(tempfile::tempdir().unwrap().path(), &Options::tiny());
+    readers_share(tempfile::tempdir().unwrap().path(), &Options::tiny_for_tests());
 }
 
 #[test]
 fn a_reader_waits_for_a_writer() {
     let directory = tempfile::tempdir().unwrap();
-    let writer = KvStore::open_with(directory.path(), Options::tiny()).unwrap();
+    let writer = KvStore::open_with(directory.path(), Options::tiny_for_tests()).unwrap();
     writer.set("a", "1").unwrap();
     let closing = std::thread::spawn(move || {
         std::thread::sleep(Duration::from_millis(50));
         writer.close().unwrap();
     });
-    let waiting = Options::tiny().lock_timeout(Duration::from_secs(30));
+    let waiting = Options::tiny_for_tests().lock_timeout(Duration::from_secs(30));
     let reader = KvStore::open_with(directory.path(), waiting.access(StoreAccess::ReadOnly));
     assert_eq!(reader.unwrap().len(), 1);
     closing.join().unwrap();

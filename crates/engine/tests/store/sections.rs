@@ -26,7 +26,7 @@ fn is_wanted(key: &[u8]) -> bool {
 }
 
 fn open(disk: &SimDisk, segment_size: u64) -> KvStore {
-    let options = Options::tiny().segment_size(segment_size).durability(Durability::Os);
+    let options = Options::tiny_for_tests().segment_size(segment_size).durability(Durability::Os);
     let store = KvStore::open_with("/store", options.disk(Arc::new(disk.clone()))).unwrap();
     store.enable_section_index(|key| key[0].into());
     store

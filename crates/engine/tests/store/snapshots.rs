@@ -150,7 +150,7 @@ fn a_snapshot_begins_as_quickly_whatever_the_number_of_keys() {
 #[test]
 fn files_are_kept_for_a_snapshot_and_deleted_after_it() {
     let disk = SimDisk::new();
-    let store = open(&disk, Options::tiny());
+    let store = open(&disk, Options::tiny_for_tests());
     store.set("key", "old").unwrap();
     churn(&store);
     let files = disk.files().len();
@@ -170,7 +170,7 @@ fn files_are_kept_for_a_snapshot_and_deleted_after_it() {
 #[test]
 fn a_snapshot_ends_when_it_needs_too_much_space() {
     let disk = SimDisk::new();
-    let store = open(&disk, Options::tiny().snapshot_space(40_000));
+    let store = open(&disk, Options::tiny_for_tests().snapshot_space(40_000));
     store.set("key", "old").unwrap();
     let first = store.snapshot().unwrap();
     let is_over = |_| {
@@ -187,14 +187,14 @@ fn a_snapshot_ends_when_it_needs_too_much_space() {
 #[test]
 fn a_snapshot_ends_after_its_time() {
     let disk = SimDisk::new();
-    let store = open(&disk, Options::tiny().snapshot_time(Duration::from_secs(60)));
+    let store = open(&disk, Options::tiny_for_tests().snapshot_time(Duration::from_secs(60)));
     let ordered = store.keyspace("ordered", Keyspace::ordered()).unwrap();
     store.set("key", "old").unwrap();
     ordered.set("key", "old").unwrap();
     let first = store.snapshot().unwrap();
-    disk.advance(Duration::from_secs(50));
+    disk.advance_clocks(Duration::from_secs(50));
     let second = store.snapshot().unwrap();
-    disk.advance(Duration::from_secs(20));
+    disk.advance_clocks(Duration::from_secs(20));
     churn(&store);
     assert!(has_ended(&first, &store) && has_ended(&first, &ordered));
     assert!(matches!(first.range(&ordered, ..).next(), Some(Err(Error::SnapshotEnded))));
@@ -203,7 +203,7 @@ fn a_snapshot_ends_after_its_time() {
 
 #[test]
 fn snapshots_end_when_too_many_keys_have_changed() {
-    let store = open(&SimDisk::new(), Options::tiny().snapshot_memory(10_000));
+    let store = open(&SimDisk::new(), Options::tiny_for_tests().snapshot_memory(10_000));
     store.set("key", "old").unwrap();
     let snapshot = store.snapshot().unwrap();
     // Repeated writes to the same key count only once towards the limit.
@@ -220,7 +220,7 @@ fn snapshots_end_when_too_many_keys_have_changed() {
 #[test]
 fn a_full_disk_ends_snapshots_rather_than_refuse_removes() {
     let disk = SimDisk::new();
-    let store = open(&disk, Options::tiny());
+    let store = open(&disk, Options::tiny_for_tests());
     store.set("key", "old").unwrap();
     let snapshot = store.snapshot().unwrap();
     churn(&store);
@@ -236,7 +236,7 @@ fn a_full_disk_ends_snapshots_rather_than_refuse_removes() {
 
 #[test]
 fn cleared_and_dropped_keyspaces_stay_in_a_snapshot() {
-    let store = open(&SimDisk::new(), Options::tiny());
+    let store = open(&SimDisk::new(), Options::tiny_for_tests());
     for kind in [Keyspace::hashed(), Keyspace::ordered()] {
         let keyspace = store.keyspace("some", kind).unwrap();
         for number in 0..300 {
@@ -268,7 +268,7 @@ fn cleared_and_dropped_keyspaces_stay_in_a_snapshot() {
 #[test]
 fn counts_and_ranks_are_those_of_the_beginning() {
     let disk = SimDisk::new();
-    let store = open(&disk, Options::tiny().snapshot_time(Duration::from_secs(60)));
+    let store = open(&disk, Options::tiny_for_tests().snapshot_time(Duration::from_secs(60)));
     let keyspace = store.keyspace("ordered", Keyspace::ordered()).unwrap();
     ["b", "d", "f"].iter().for_each(|key| keyspace.set(key, "old").unwrap());
     let snapshot = store.snapshot().unwrap();
@@ -285,7 +285,7 @@ fn counts_and_ranks_are_those_of_the_beginning() {
     later.set("a", "").unwrap();
     assert_eq!((snapshot.count(&later, ..).unwrap(), snapshot.nth(&later, 0).unwrap()), (0, None));
     assert!(matches!(snapshot.rank(&store, "a"), Err(Error::WrongKind { .. })));
-    disk.advance(Duration::from_secs(61));
+    disk.advance_clocks(Duration::from_secs(61));
     churn(&store);
     assert!(matches!(snapshot.count(&keyspace, ..), Err(Error::SnapshotEnded)));
 }

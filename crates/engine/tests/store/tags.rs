@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use aryavarth::disk::sim::{CrashPlan, SimDisk};
 use aryavarth::{
-    Effect, EntryId, EntryIndex, Expected, KvStore, LoggedPayload, NewEntry, Options, Payload,
-    SetOptions, ShardId, UnixMillis, ValueTag, WriteBatch,
+    EntryId, EntryIndex, Expected, KvStore, LoggedPayload, NewEntry, Options, Payload, SetOptions,
+    ShardId, UnixMillis, ValueTag, WriteBatch, WriteEffect,
 };
 
 const HASH: ValueTag = ValueTag::new(4);
@@ -14,7 +14,7 @@ const LIST: ValueTag = ValueTag::new(9);
 const DAY: Duration = Duration::from_secs(86_400);
 
 fn open(disk: &SimDisk) -> KvStore {
-    KvStore::open_with("/store", Options::tiny().disk(Arc::new(disk.clone()))).unwrap()
+    KvStore::open_with("/store", Options::tiny_for_tests().disk(Arc::new(disk.clone()))).unwrap()
 }
 
 fn tag(store: &KvStore, key: &str) -> Option<ValueTag> {
@@ -25,7 +25,7 @@ fn tag(store: &KvStore, key: &str) -> Option<ValueTag> {
 
 fn tagged(key: &str, value: &[u8], tag: ValueTag) -> WriteBatch {
     let mut batch = WriteBatch::new();
-    batch.push(key.as_bytes(), Effect::Set { value, tag, expires_at: None });
+    batch.push(key.as_bytes(), WriteEffect::Set { value, tag, expires_at: None });
     batch
 }
 
@@ -87,7 +87,7 @@ fn a_deadline_has_the_tag_of_its_value() {
     check(&store, HASH);
     // Write the same bytes again with a different tag.
     let mut batch = WriteBatch::new();
-    let effect = Effect::Set { value: &value, tag: LIST, expires_at: None };
+    let effect = WriteEffect::Set { value: &value, tag: LIST, expires_at: None };
     store.write(batch.push(b"film", effect)).unwrap();
     check(&store, LIST);
     check(&open(&disk.crashed_image(CrashPlan::LoseUnsynced)), LIST);
@@ -103,7 +103,7 @@ fn replicated_entries_have_tags() {
     let log = store.create_replica(ShardId(1)).unwrap();
     let mut batch = tagged("hash", b"1", HASH);
     let expires_at = Some(UnixMillis(store.now().0 + 100_000));
-    batch.push(b"list", Effect::Set { value: b"1", tag: LIST, expires_at }).remove("gone");
+    batch.push(b"list", WriteEffect::Set { value: b"1", tag: LIST, expires_at }).remove("gone");
     let entry = NewEntry { id: EntryId::new(1, 0), payload: Payload::Effects(&batch) };
     log.append(&[entry]).unwrap();
     log.apply(EntryIndex(0)).unwrap();

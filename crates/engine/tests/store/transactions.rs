@@ -27,7 +27,7 @@ fn with_stores(test: impl Fn(&KvStore)) {
 
 /// Runs `write` on another thread and waits for it, so that a test can write while a transaction's
 /// closure is running.
-pub fn on_other_thread<T: Send>(write: impl FnOnce() -> T + Send) -> T {
+pub fn run_on_other_thread<T: Send>(write: impl FnOnce() -> T + Send) -> T {
     std::thread::scope(|scope| scope.spawn(write).join().unwrap())
 }
 
@@ -264,7 +264,7 @@ fn a_failed_transaction_writes_nothing() {
 #[test]
 fn keys_expire_for_transactions_too() {
     let disk = SimDisk::new();
-    let options = Options::tiny().disk(Arc::new(disk.clone()));
+    let options = Options::tiny_for_tests().disk(Arc::new(disk.clone()));
     let store = KvStore::open_with("/store", options).unwrap();
     let soon = UnixMillis(store.now().0 + 100);
     let written: Result<()> = store.transaction(|tx| tx.set_expiring(&store, "lock", "me", soon));
@@ -275,7 +275,7 @@ fn keys_expire_for_transactions_too() {
         runs += 1;
         let is_free = !tx.contains(&store, "lock")?;
         // Make the key expire before the first attempt finishes.
-        disk.advance(Duration::from_millis(200));
+        disk.advance_clocks(Duration::from_millis(200));
         Ok::<_, Error>(is_free)
     });
     assert!(is_free.unwrap());
@@ -294,14 +294,14 @@ fn a_transaction_is_repeated_if_a_key_of_a_range_expires_before_its_end() {
         [(hashed, by_prefix), (ordered, by_prefix), (ordered, backwards), (ordered, removed)]
     {
         let disk = SimDisk::new();
-        let options = Options::tiny().disk(Arc::new(disk.clone()));
+        let options = Options::tiny_for_tests().disk(Arc::new(disk.clone()));
         let store = KvStore::open_with("/store", options).unwrap();
         let leases = store.keyspace("leases", kind).unwrap();
         leases.set("lease", "").unwrap();
         leases.expire_in("lease", Duration::from_millis(100)).unwrap();
         let counted: Result<()> = store.transaction(|tx| {
             let held = count(tx, &leases)?;
-            disk.advance(Duration::from_millis(200));
+            disk.advance_clocks(Duration::from_millis(200));
             tx.set(&store, "held", [held as u8])
         });
         counted.unwrap();
@@ -324,10 +324,10 @@ fn a_change_of_the_wall_clock_does_not_hide_the_expiry_of_a_key_of_a_range() {
             disk.set_wall_clock(UnixMillis(store.now().0 - 3_600_000));
             // Wait until the maintenance thread has noticed the clock change.
             while deadline() == before {
-                disk.advance(Duration::from_millis(10));
+                disk.advance_clocks(Duration::from_millis(10));
                 std::thread::sleep(Duration::from_millis(10));
             }
-            disk.advance(Duration::from_secs(200));
+            disk.advance_clocks(Duration::from_secs(200));
         }
         tx.set(&store, "held", [held as u8])
     });
@@ -338,7 +338,9 @@ fn a_change_of_the_wall_clock_does_not_hide_the_expiry_of_a_key_of_a_range() {
 #[test]
 fn a_full_disk_is_reported_although_it_ends_the_snapshot() {
     let disk = SimDisk::new();
-    let store = KvStore::open_with("/store", Options::tiny().disk(Arc::new(disk.clone()))).unwrap();
+    let store =
+        KvStore::open_with("/store", Options::tiny_for_tests().disk(Arc::new(disk.clone())))
+            .unwrap();
     let keyspace = store.keyspace("ordered", Keyspace::ordered()).unwrap();
     (0..2000_u32).for_each(|key| keyspace.set([key.to_be_bytes(); 25].concat(), "").unwrap());
     // Simulate other programs taking all the space that the store frees, including its reserve.
@@ -361,7 +363,7 @@ fn a_keyspace_that_was_dropped_has_no_keys_and_refuses_writes() {
             keyspace.set("a", "").unwrap();
             let done: Result<()> = store.transaction(|tx| {
                 let is_there = read(tx, &keyspace)?;
-                on_other_thread(|| store.drop_keyspace("some"))?;
+                run_on_other_thread(|| store.drop_keyspace("some"))?;
                 tx.set(&store, "was there", [is_there.into()])
             });
             done.unwrap();
@@ -385,7 +387,7 @@ fn a_deadline_that_has_passed_removes_the_key_at_once() {
 
 #[test]
 fn a_transaction_is_repeated_if_the_snapshots_of_others_exceed_a_limit() {
-    let options = Options::tiny().disk(Arc::new(SimDisk::new())).snapshot_memory(1 << 16);
+    let options = Options::tiny_for_tests().disk(Arc::new(SimDisk::new())).snapshot_memory(1 << 16);
     let store = KvStore::open_with("/store", options.durability(Durability::Os)).unwrap();
     let ordered = store.keyspace("ordered", Keyspace::ordered()).unwrap();
     let exceed_limit = || (0..4000_u32).try_for_each(|key| store.set(key.to_be_bytes(), ""));
@@ -394,7 +396,7 @@ fn a_transaction_is_repeated_if_the_snapshots_of_others_exceed_a_limit() {
     let done: Result<()> = store.transaction(|tx| {
         runs += 1;
         if runs == 1 {
-            on_other_thread(exceed_limit)?;
+            run_on_other_thread(exceed_limit)?;
         }
         let count = tx.range(&ordered, ..)?.collect::<Result<Vec<_>>>()?.len();
         tx.set(&ordered, "count", [count as u8])
@@ -407,9 +409,11 @@ fn a_transaction_is_repeated_if_the_snapshots_of_others_exceed_a_limit() {
 #[test]
 fn a_transaction_whose_snapshot_always_ends_is_not_repeated_for_long() {
     let disk = SimDisk::new();
-    let store = KvStore::open_with("/store", Options::tiny().disk(Arc::new(disk.clone()))).unwrap();
+    let store =
+        KvStore::open_with("/store", Options::tiny_for_tests().disk(Arc::new(disk.clone())))
+            .unwrap();
     let endless = store.transaction(|tx| {
-        disk.advance(Duration::from_secs(7200));
+        disk.advance_clocks(Duration::from_secs(7200));
         // Taking a new snapshot enforces the time limit on all existing ones.
         drop(store.snapshot()?);
         tx.get(&store, "a")

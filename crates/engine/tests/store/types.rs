@@ -15,7 +15,7 @@ fn open<K: ToKey + FromKey, V: StoredValue>(store: &KvStore) -> Result<TypedKeys
 
 #[test]
 fn other_types_are_refused_also_in_copies_of_the_store() -> Result<()> {
-    let options = Options::tiny().disk(Arc::new(SimDisk::new()));
+    let options = Options::tiny_for_tests().disk(Arc::new(SimDisk::new()));
     let store = KvStore::open_with("/store", options.clone())?;
     open::<u64, u64>(&store)?.set(&1, &2)?;
     store.compact()?;
@@ -38,7 +38,7 @@ fn other_types_are_refused_also_in_copies_of_the_store() -> Result<()> {
 
 #[test]
 fn a_read_only_store_and_a_dropped_keyspace_record_no_types() -> Result<()> {
-    let options = Options::tiny().disk(Arc::new(SimDisk::new()));
+    let options = Options::tiny_for_tests().disk(Arc::new(SimDisk::new()));
     let store = KvStore::open_with("/store", options.clone())?;
     let dropped = open::<u8, u8>(&store)?.untyped().clone();
     store.drop_keyspace("typed")?;

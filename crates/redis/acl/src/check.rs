@@ -19,7 +19,7 @@ use crate::spec::{ChannelArguments, CommandList, CommandSpec, SpecialCommand};
 /// The variants are in increasing order of precedence. If several selectors deny a request, the
 /// denial with the highest precedence is reported.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Denial {
+pub enum PermissionDenial {
     /// The user may not access the selected database, or a database named in the request.
     Database,
     /// The user may not run the command.
@@ -33,22 +33,22 @@ pub enum Denial {
     Channel(usize),
 }
 
-impl Denial {
+impl PermissionDenial {
     /// Returns the error reply for this denial, including the `NOPERM` code.
     pub fn message(self, user: &User, spec: &CommandSpec) -> String {
         match self {
-            Denial::Command => format!(
+            PermissionDenial::Command => format!(
                 "NOPERM User {} has no permissions to run the '{}' command",
                 to_string_lossy(user.name()),
                 spec.full_name
             ),
-            Denial::AllValues => format!(
+            PermissionDenial::AllValues => format!(
                 "NOPERM '{}' needs permission for all keys in all databases",
                 spec.full_name
             ),
-            Denial::Database => "NOPERM No permissions to access database".to_owned(),
-            Denial::Key(_) => "NOPERM No permissions to access a key".to_owned(),
-            Denial::Channel(_) => "NOPERM No permissions to access a channel".to_owned(),
+            PermissionDenial::Database => "NOPERM No permissions to access database".to_owned(),
+            PermissionDenial::Key(_) => "NOPERM No permissions to access a key".to_owned(),
+            PermissionDenial::Channel(_) => "NOPERM No permissions to access a channel".to_owned(),
         }
     }
 
@@ -63,19 +63,19 @@ impl Denial {
         let name = to_string_lossy(user.name());
         let object = to_string_lossy(self.denied_object(spec, arguments));
         match self {
-            Denial::Command => {
+            PermissionDenial::Command => {
                 format!("User {name} has no permissions to run the '{object}' command")
             }
-            Denial::Database => {
+            PermissionDenial::Database => {
                 format!("User {name} has no permissions to access the database of '{object}'")
             }
-            Denial::AllValues => {
+            PermissionDenial::AllValues => {
                 format!("User {name} has no permissions to access all keys, as '{object}' does")
             }
-            Denial::Key(_) => {
+            PermissionDenial::Key(_) => {
                 format!("User {name} has no permissions to access the '{object}' key")
             }
-            Denial::Channel(_) => {
+            PermissionDenial::Channel(_) => {
                 format!("User {name} has no permissions to access the '{object}' channel")
             }
         }
@@ -88,18 +88,22 @@ impl Denial {
         arguments: &'a A,
     ) -> &'a [u8] {
         match self {
-            Denial::Database | Denial::Command | Denial::AllValues => spec.full_name.as_bytes(),
-            Denial::Key(index) | Denial::Channel(index) => arguments.argument(index),
+            PermissionDenial::Database
+            | PermissionDenial::Command
+            | PermissionDenial::AllValues => spec.full_name.as_bytes(),
+            PermissionDenial::Key(index) | PermissionDenial::Channel(index) => {
+                arguments.argument(index)
+            }
         }
     }
 
     /// Returns the `reason` field for `ACL LOG`.
     pub fn reason(self) -> DenialReason {
         match self {
-            Denial::Database => DenialReason::Database,
-            Denial::Command | Denial::AllValues => DenialReason::Command,
-            Denial::Key(_) => DenialReason::Key,
-            Denial::Channel(_) => DenialReason::Channel,
+            PermissionDenial::Database => DenialReason::Database,
+            PermissionDenial::Command | PermissionDenial::AllValues => DenialReason::Command,
+            PermissionDenial::Key(_) => DenialReason::Key,
+            PermissionDenial::Channel(_) => DenialReason::Channel,
         }
     }
 }
@@ -115,12 +119,12 @@ impl User {
     /// Checks whether the user may run a request. For a container command, `spec` must be that of
     /// the subcommand, although `arguments` still starts with the container's name.
     #[inline]
-    pub fn permits<A: Arguments + ?Sized>(
+    pub fn check_permissions<A: Arguments + ?Sized>(
         &self,
         spec: &CommandSpec,
         arguments: &A,
         selected: Database,
-    ) -> Result<(), Denial> {
+    ) -> Result<(), PermissionDenial> {
         if self.is_unrestricted() {
             return Ok(());
         }
@@ -130,23 +134,23 @@ impl User {
     /// Returns whether this user may still use the command in every way that `earlier` could.
     /// Transactions and scripts can run any command, so for them all rules are compared. Patterns
     /// are compared as text.
-    pub fn retains_permissions_of(&self, earlier: &User, spec: &CommandSpec) -> bool {
+    pub fn covers_command_permissions(&self, earlier: &User, spec: &CommandSpec) -> bool {
         let runs_others = spec.is_script() || spec.special == SpecialCommand::Exec;
         let is_kept = |old: &Selector| {
             self.all_selectors().any(|new| match runs_others {
-                true => new.covers(old),
+                true => new.is_superset_of(old),
                 false => new.covers_command(old, spec),
             })
         };
         earlier
             .all_selectors()
-            .filter(|old| runs_others || old.allows_any_use_of(spec))
+            .filter(|old| runs_others || old.may_allow_command(spec))
             .all(is_kept)
     }
 
     /// Returns whether the user may open `key` with this command. Unlike
-    /// [`permits`](User::permits), this does not depend on knowing which arguments are keys.
-    pub fn permits_opening(&self, spec: &CommandSpec, key: &[u8], opening: KeyOpenMode) -> bool {
+    /// [`permits`](User::check_permissions), this does not depend on knowing which arguments are keys.
+    pub fn permits_key_access(&self, spec: &CommandSpec, key: &[u8], opening: KeyOpenMode) -> bool {
         self.all_selectors().any(|selector| selector.permits_opening(spec, key, opening))
     }
 
@@ -154,7 +158,7 @@ impl User {
     /// with `prefix`.
     pub fn permits_prefix(&self, spec: &CommandSpec, prefix: &[u8], flags: KeyFlags) -> bool {
         let is_candidate = |it: &&Selector| {
-            it.allows_any_use_of(spec) && it.databases.allows_database(Database::FIRST)
+            it.may_allow_command(spec) && it.databases.allows_database(Database::FIRST)
         };
         let candidates = || self.all_selectors().filter(is_candidate);
         let covers = |it: &Selector| it.allows_prefix(prefix, flags);
@@ -177,7 +181,7 @@ impl User {
         selected: Database,
     ) -> bool {
         self.all_selectors().any(|selector| {
-            selector.allows_every_key(KeyFlags::ACCESS)
+            selector.allows_access_to_every_key(KeyFlags::ACCESS)
                 && selector.permits(spec, arguments, selected).is_ok()
         })
     }
@@ -185,7 +189,7 @@ impl User {
     /// Returns whether this command's reply may show the user the values of all keys.
     pub fn may_read_all_values(&self, spec: &CommandSpec) -> bool {
         self.all_selectors().any(|it| {
-            it.allows_any_use_of(spec) && self.permits_all_values(it, spec, KeyFlags::ACCESS)
+            it.may_allow_command(spec) && self.permits_all_values(it, spec, KeyFlags::ACCESS)
         })
     }
 
@@ -194,10 +198,11 @@ impl User {
         // replicas, Sentinels and exporters are commonly set up this way in Redis, for example with
         // `+psync +replconf +ping`.
         let is_dedicated = || {
-            selector.grants_by_name(spec) && !self.all_selectors().any(Selector::has_key_patterns)
+            selector.explicitly_allows_command(spec)
+                && !self.all_selectors().any(Selector::has_key_patterns)
         };
         selector.databases == AllowedDatabases::All
-            && (selector.allows_every_key(flags) || is_dedicated())
+            && (selector.allows_access_to_every_key(flags) || is_dedicated())
     }
 
     fn examine<A: Arguments + ?Sized>(
@@ -205,13 +210,13 @@ impl User {
         spec: &CommandSpec,
         arguments: &A,
         selected: Database,
-    ) -> Result<(), Denial> {
-        let mut heaviest = Denial::Database;
+    ) -> Result<(), PermissionDenial> {
+        let mut heaviest = PermissionDenial::Database;
         for selector in self.all_selectors() {
             let is_permitted = |flags| self.permits_all_values(selector, spec, flags);
             match selector.permits(spec, arguments, selected) {
                 Ok(()) if spec.all_values.is_none_or(is_permitted) => return Ok(()),
-                Ok(()) => heaviest = heaviest.max(Denial::AllValues),
+                Ok(()) => heaviest = heaviest.max(PermissionDenial::AllValues),
                 Err(denial) => heaviest = heaviest.max(denial),
             }
         }
@@ -225,26 +230,26 @@ impl Selector {
         spec: &CommandSpec,
         arguments: &A,
         selected: Database,
-    ) -> Result<(), Denial> {
+    ) -> Result<(), PermissionDenial> {
         if !self.databases.allows_request(spec, arguments, selected) {
-            return Err(Denial::Database);
+            return Err(PermissionDenial::Database);
         }
         let first = (arguments.count() > 1).then(|| arguments.argument(1));
         if !spec.flags.contains(Flags::NOAUTH) && !self.allows_command(spec, first) {
-            return Err(Denial::Command);
+            return Err(PermissionDenial::Command);
         }
         if !self.allows_all_keys() {
             let mut keys = spec.accessed_keys(arguments);
             let denied =
                 |key: &KeyPosition| !self.allows_key(arguments.argument(key.index), key.flags);
             if let Some(key) = keys.find(denied) {
-                return Err(Denial::Key(key.index));
+                return Err(PermissionDenial::Key(key.index));
             }
         }
         let is_pattern = spec.channels == ChannelArguments::Patterns;
         let mut channels = spec.channels.positions(arguments.count());
         match channels.find(|index| !self.allows_channel(arguments.argument(*index), is_pattern)) {
-            Some(index) => Err(Denial::Channel(index)),
+            Some(index) => Err(PermissionDenial::Channel(index)),
             None => Ok(()),
         }
     }
@@ -263,7 +268,7 @@ impl Selector {
             [] => self.allows_key(key, KeyFlags::NONE),
             specs => specs.iter().any(|keys| allows(keys.flags)),
         };
-        allows_key && self.allows_any_use_of(spec)
+        allows_key && self.may_allow_command(spec)
     }
 }
 
@@ -316,13 +321,13 @@ pub fn dry_run<A: Arguments + ?Sized>(
     if !spec.accepts_arg_count(arguments.count()) {
         return Err(DryRunError::Arity(spec.full_name));
     }
-    let denial = user.permits(spec, arguments, selected).err();
+    let denial = user.check_permissions(spec, arguments, selected).err();
     Ok(denial.map(|denial| denial.dry_run_message(&user, spec, arguments)))
 }
 
 /// Returns the full names of the commands in `category` for `ACL CAT`, or `None` if the category is
 /// unknown or empty.
 pub fn commands_in_category(commands: CommandList, category: &[u8]) -> Option<Vec<&'static str>> {
-    let found = commands.in_category(Categories::named(category)?).map(|spec| spec.full_name);
+    let found = commands.in_category(Categories::from_name(category)?).map(|spec| spec.full_name);
     Some(Vec::from_iter(found)).filter(|names| !names.is_empty())
 }

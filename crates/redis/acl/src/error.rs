@@ -4,7 +4,7 @@ use std::fmt;
 
 /// Maximum length of a username, in bytes. It is limited because every connection and log entry
 /// stores a copy.
-pub(super) const LONGEST_NAME: usize = 1024;
+pub(super) const MAX_USERNAME_LENGTH: usize = 1024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RuleError {
@@ -76,7 +76,9 @@ impl fmt::Display for SetUserError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             SetUserError::Name => f.write_str("Usernames can't contain spaces or null characters"),
-            SetUserError::LongName => write!(f, "names of users have at most {LONGEST_NAME} bytes"),
+            SetUserError::LongName => {
+                write!(f, "names of users have at most {MAX_USERNAME_LENGTH} bytes")
+            }
             SetUserError::Rule(rule, error) => {
                 write!(f, "Error in ACL SETUSER modifier '{rule}': {error}")
             }

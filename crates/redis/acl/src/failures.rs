@@ -20,7 +20,7 @@ use std::hash::BuildHasher;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use aryavarth_topology::network_of;
+use aryavarth_topology::network_prefix;
 use parking_lot::Mutex;
 
 use super::PasswordDigest;
@@ -42,7 +42,7 @@ const MAX_GUESSES: usize = 8;
 
 /// Tracks recent failed logins by client address, in order to throttle password guessing.
 #[derive(Debug)]
-pub struct FailedLogins(Mutex<Table>);
+pub struct FailedLoginTracker(Mutex<Table>);
 
 #[derive(Debug)]
 struct Table {
@@ -64,7 +64,7 @@ struct Failures {
 
 /// The time at which to send the error reply for a failed login that has already been recorded.
 #[derive(Debug, Default)]
-pub struct DelayedError(Option<Duration>);
+pub struct LoginErrorDelay(Option<Duration>);
 
 pub struct LoginAttempt<'a> {
     pub address: IpAddr,
@@ -72,10 +72,10 @@ pub struct LoginAttempt<'a> {
     pub password: &'a [u8],
 }
 
-impl Default for FailedLogins {
-    fn default() -> FailedLogins {
+impl Default for FailedLoginTracker {
+    fn default() -> FailedLoginTracker {
         let lottery = fastrand::Rng::with_seed(0);
-        FailedLogins(Mutex::new(Table {
+        FailedLoginTracker(Mutex::new(Table {
             by_address: HashMap::new(),
             paused_until: Duration::ZERO,
             lottery,
@@ -83,21 +83,21 @@ impl Default for FailedLogins {
     }
 }
 
-impl FailedLogins {
+impl FailedLoginTracker {
     /// Throttles a login attempt. Returns the time at which to call this again for the same
     /// attempt, or `None` if the client can be answered now.
     pub fn throttle(
         &self,
         attempt: &LoginAttempt<'_>,
         now: Duration,
-        delayed: &mut DelayedError,
+        delayed: &mut LoginErrorDelay,
         is_right: impl FnOnce() -> bool,
     ) -> Option<Duration> {
         if delayed.0.is_some() {
             delayed.0 = delayed.0.filter(|until| now < *until);
             return delayed.0;
         }
-        let network = network_of(attempt.address);
+        let network = network_prefix(attempt.address);
         if let Some(until) = self.0.lock().pause(network, now) {
             return Some(until);
         }
@@ -174,7 +174,7 @@ mod tests {
 
     /// Simulates a login on a new connection at time `millis`.
     fn log_in(
-        failed: &FailedLogins,
+        failed: &FailedLoginTracker,
         address: impl Into<IpAddr>,
         password: u64,
         millis: u64,
@@ -182,7 +182,7 @@ mod tests {
         let attempt =
             LoginAttempt { address: address.into(), user: b"u", password: &password.to_le_bytes() };
         let now = Duration::from_millis(millis);
-        let mut delayed = DelayedError::default();
+        let mut delayed = LoginErrorDelay::default();
         match failed.throttle(&attempt, now, &mut delayed, || password == RIGHT) {
             Some(_) if delayed.0.is_none() => Outcome::Paused,
             until => Outcome::Checked(until.map_or(0, |until| (until - now).as_millis())),
@@ -191,7 +191,7 @@ mod tests {
 
     #[test]
     fn only_the_address_that_fails_often_has_to_wait() {
-        let failed = FailedLogins::default();
+        let failed = FailedLoginTracker::default();
         let delays: Vec<Outcome> = (0..12).map(|it| log_in(&failed, ONE, it, it * 100)).collect();
         assert_eq!(
             delays,
@@ -209,7 +209,7 @@ mod tests {
         // For 10 s, an attacker opens a new connection every millisecond without waiting for
         // replies.
         let guesses = |addresses: u64| {
-            let failed = FailedLogins::default();
+            let failed = FailedLoginTracker::default();
             let guess = |now| log_in(&failed, [10, 0, 0, (now % addresses) as u8], now, now);
             (0..10_000).map(guess).filter(|outcome| *outcome != Outcome::Paused).count()
         };
@@ -219,7 +219,7 @@ mod tests {
 
     #[test]
     fn outdated_passwords_do_not_pause_other_clients() {
-        let failed = FailedLogins::default();
+        let failed = FailedLoginTracker::default();
         for now in 0..2000 {
             log_in(&failed, ONE, now % 3, now);
             assert!(now < 1000 || log_in(&failed, ONE, RIGHT, now) == Outcome::Checked(0));
@@ -228,7 +228,7 @@ mod tests {
 
     #[test]
     fn an_ipv6_subnet_is_throttled_as_one_address() {
-        let failed = FailedLogins::default();
+        let failed = FailedLoginTracker::default();
         for last in 0..=FREE_FAILURES as u16 {
             log_in(&failed, [0x2001, 0xdb8, 0, 1, 0, 0, 0, last], 0, 0);
         }

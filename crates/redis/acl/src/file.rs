@@ -9,7 +9,7 @@ use aryavarth_settings::replace_file;
 
 use super::error::SetUserError;
 use super::selector::has_spaces;
-use super::shared::UsersToSave;
+use super::shared::UserSaveScope;
 use super::store::{AclStore, DEFAULT, UserSet};
 use super::user::{User, UserId, check_name, to_string_lossy};
 use crate::spec::CommandList;
@@ -71,7 +71,7 @@ impl std::error::Error for FileError {}
 impl UserSet {
     /// Returns whether clients can use the server without authenticating.
     pub fn allows_anonymous_access(&self) -> bool {
-        self.by_name.get(DEFAULT).is_some_and(|user| user.is_enabled() && user.needs_no_password())
+        self.by_name.get(DEFAULT).is_some_and(|user| user.is_enabled() && user.is_passwordless())
     }
 }
 
@@ -112,7 +112,7 @@ impl AclStore {
     ///
     /// There are two cases where it may not. A pattern ending in `)` can be mistaken for the end of
     /// its selector, and an empty username cannot be written in the settings.
-    pub fn user_round_trips(&self, user: &User) -> bool {
+    pub fn can_round_trip_user(&self, user: &User) -> bool {
         let line = user.to_acl_line();
         let read = parse_line(&line, &UserSet::empty(), self.commands);
         let has_other_spaces = line.split(|byte| *byte == b' ').any(has_spaces);
@@ -122,9 +122,9 @@ impl AclStore {
     }
 
     /// Writes users to a file for `ACL SAVE`. On error, the file is left unchanged.
-    pub fn save(&self, path: &Path, saved: UsersToSave) -> Result<(), FileError> {
+    pub fn save(&self, path: &Path, saved: UserSaveScope) -> Result<(), FileError> {
         let _writing = self.lock_for_saving();
-        let mut text = self.saved_lines(saved).join(&b'\n');
+        let mut text = self.acl_lines_to_save(saved).join(&b'\n');
         text.push(b'\n');
         replace_file(path, &text).map_err(|error| FileError::Io(path.to_owned(), error))
     }
@@ -164,7 +164,7 @@ fn parse_line(line: &[u8], users: &UserSet, commands: CommandList) -> Result<Opt
     // The id is a placeholder until `AclStore::replace` assigns the real one.
     let mut user = User::new(UserId(0), name);
     let rules: Vec<&[u8]> = words.collect();
-    user.apply_all(&rules, commands).map_err(|error| match error {
+    user.apply_rules(&rules, commands).map_err(|error| match error {
         SetUserError::Rule(rule, error) => format!("'{rule}': {error}"),
         SetUserError::Parenthesis(start) => {
             format!("unmatched parenthesis in selector definition starting at '{start}'")

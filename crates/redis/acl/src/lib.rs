@@ -43,12 +43,12 @@ pub mod spec;
 pub mod store;
 pub mod user;
 
-pub use check::{Denial, DryRunError, KeyOpenMode, commands_in_category, dry_run};
+pub use check::{DryRunError, KeyOpenMode, PermissionDenial, commands_in_category, dry_run};
 pub use error::{RuleError, SetUserError};
-pub use failures::{DelayedError, FailedLogins, LoginAttempt};
+pub use failures::{FailedLoginTracker, LoginAttempt, LoginErrorDelay};
 pub use file::{FileError, LineError};
 pub use log::{AclLog, DenialReason, LogContext, LogEntry, LogEvent};
-pub use password::{GenerateError, PasswordDigest, generate_password};
-pub use shared::{BaseUser, SharedUserUpdate, UsersToSave};
-pub use store::{AclStore, DeleteDefaultError, Login, UserSet, WrongPassword};
+pub use password::{PasswordDigest, PasswordGenerationError, generate_password};
+pub use shared::{ClusterUserUpdate, UserSaveScope, UserUpdateBase};
+pub use store::{AclStore, DeleteDefaultUserError, Login, UserSet, WrongPassword};
 pub use user::{SelectorDescription, User, UserDescription};

@@ -59,36 +59,36 @@ impl fmt::Debug for PasswordDigest {
 
 /// An error from `ACL GENPASS`. The reply is its message prefixed with `ERR `.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum GenerateError {
+pub enum PasswordGenerationError {
     /// The number of bits is out of range.
     Bits,
     /// The operating system returned no random bytes; retry later.
     Random,
 }
 
-impl fmt::Display for GenerateError {
+impl fmt::Display for PasswordGenerationError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            GenerateError::Bits => {
+            PasswordGenerationError::Bits => {
                 "ACL GENPASS argument must be the number of bits for the output password, a \
                  positive number up to 4096"
             }
-            GenerateError::Random => "the operating system returned no random bytes",
+            PasswordGenerationError::Random => "the operating system returned no random bytes",
         })
     }
 }
 
-impl std::error::Error for GenerateError {}
+impl std::error::Error for PasswordGenerationError {}
 
 /// Generates a random hexadecimal password of `bits` bits (256 by default) for `ACL GENPASS`.
-pub fn generate_password(bits: Option<i64>) -> Result<String, GenerateError> {
+pub fn generate_password(bits: Option<i64>) -> Result<String, PasswordGenerationError> {
     let bits = bits.unwrap_or(256);
     if !(1..=4096).contains(&bits) {
-        return Err(GenerateError::Bits);
+        return Err(PasswordGenerationError::Bits);
     }
     let digits = (bits as usize).div_ceil(4);
     let mut random = vec![0; digits.div_ceil(2)];
-    getrandom::fill(&mut random).map_err(|_| GenerateError::Random)?;
+    getrandom::fill(&mut random).map_err(|_| PasswordGenerationError::Random)?;
     let mut text: String = random.iter().map(|byte| format!("{byte:02x}")).collect();
     text.truncate(digits);
     Ok(text)
@@ -124,8 +124,8 @@ mod tests {
         assert_eq!(length(Some(1)), Ok(1));
         assert_eq!(length(Some(5)), Ok(2));
         assert_eq!(length(Some(4096)), Ok(1024));
-        assert_eq!(length(Some(0)), Err(GenerateError::Bits));
-        assert_eq!(length(Some(4097)), Err(GenerateError::Bits));
+        assert_eq!(length(Some(0)), Err(PasswordGenerationError::Bits));
+        assert_eq!(length(Some(4097)), Err(PasswordGenerationError::Bits));
         assert_ne!(generate_password(None), generate_password(None));
     }
 }

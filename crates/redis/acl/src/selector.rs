@@ -164,13 +164,13 @@ impl Selector {
             }
             [b'&', pattern @ ..] => self.add_channel_pattern(pattern),
             [b'+', name @ ..]
-                if absent::names_unsupported_command(name, commands) && !has_spaces(name) =>
+                if absent::refers_to_unsupported_command(name, commands) && !has_spaces(name) =>
             {
                 self.record_rule(name, Permission::Allow);
                 Ok(())
             }
             [b'-', name @ ..]
-                if absent::names_unsupported_command(name, commands) && !has_spaces(name) =>
+                if absent::refers_to_unsupported_command(name, commands) && !has_spaces(name) =>
             {
                 self.record_rule(name, Permission::Deny);
                 Ok(())
@@ -244,7 +244,7 @@ impl Selector {
         permission: Permission,
         commands: CommandList,
     ) -> Result<(), RuleError> {
-        let category = Categories::named(name).ok_or(RuleError::Unknown)?;
+        let category = Categories::from_name(name).ok_or(RuleError::Unknown)?;
         for spec in commands.in_category(category) {
             self.set_command(spec, permission, commands);
         }
@@ -329,12 +329,12 @@ impl Selector {
     }
 
     /// Returns whether the selector allows the command, at least with certain first arguments.
-    pub fn allows_any_use_of(&self, spec: &CommandSpec) -> bool {
+    pub fn may_allow_command(&self, spec: &CommandSpec) -> bool {
         self.allows_command(spec, None) || self.first_arguments.iter().any(|(id, _)| *id == spec.id)
     }
 
     /// Returns whether this selector allows everything that `other` allows.
-    pub fn covers(&self, other: &Selector) -> bool {
+    pub fn is_superset_of(&self, other: &Selector) -> bool {
         self.commands.includes(&other.commands)
             && other.first_arguments.iter().all(|rule| self.has_first_argument(rule))
             && self.covers_channels(other)
@@ -372,11 +372,11 @@ impl Selector {
             && self.databases.is_superset_of(&other.databases)
     }
 
-    /// Returns the cost, in [steps](Pattern::estimated_steps), of matching a name of `length` bytes
+    /// Returns the cost, in [steps](Pattern::estimated_match_cost), of matching a name of `length` bytes
     /// against all key and channel patterns.
     pub fn match_cost(&self, length: usize) -> usize {
         let patterns = self.patterns.iter().map(|it| &it.pattern).chain(&self.channels);
-        patterns.map(|pattern| pattern.estimated_steps(length)).sum()
+        patterns.map(|pattern| pattern.estimated_match_cost(length)).sum()
     }
 
     pub fn has_key_patterns(&self) -> bool {
@@ -385,7 +385,7 @@ impl Selector {
 
     /// Returns whether a rule allows the command explicitly by name, rather than through a
     /// category.
-    pub fn grants_by_name(&self, spec: &CommandSpec) -> bool {
+    pub fn explicitly_allows_command(&self, spec: &CommandSpec) -> bool {
         let container = spec.full_name.split('|').next().unwrap_or_default();
         let grants = |rule: &CommandRule| {
             rule.permission == Permission::Allow
@@ -400,7 +400,7 @@ impl Selector {
     }
 
     /// Returns whether the selector allows the access described by `flags` on every key.
-    pub fn allows_every_key(&self, flags: KeyFlags) -> bool {
+    pub fn allows_access_to_every_key(&self, flags: KeyFlags) -> bool {
         self.all_keys
             || self.patterns.iter().any(|KeyPattern { pattern, access }| {
                 access.covers(flags) && pattern.text() == b"*"

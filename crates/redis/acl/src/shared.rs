@@ -15,21 +15,21 @@ use super::user::{User, UserId, check_name, to_string_lossy};
 /// The cluster-wide and node-local definitions of one username. Either may be `None` if there is no
 /// such definition.
 #[derive(Clone, Debug)]
-pub(super) struct UserLayers {
+pub(super) struct UserDefinitions {
     pub shared: Option<Arc<User>>,
     pub own: Option<Arc<User>>,
 }
 
-pub(super) type SharedUsers = BTreeMap<Box<[u8]>, UserLayers>;
+pub(super) type SharedUsers = BTreeMap<Box<[u8]>, UserDefinitions>;
 
 /// The user to which `ACL CLUSTER-SETUSER` applies its rules.
-pub enum BaseUser {
+pub enum UserUpdateBase {
     New,
     Existing(Arc<User>),
 }
 
 /// How the cluster's definition of a user has changed.
-pub enum SharedUserUpdate {
+pub enum ClusterUserUpdate {
     Unchanged,
     /// The user has new rules, and keeps its connections.
     Changed(User),
@@ -40,7 +40,7 @@ pub enum SharedUserUpdate {
 
 /// Which users a node writes to its files.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum UsersToSave {
+pub enum UserSaveScope {
     /// The node's local users, including those shadowed by cluster-wide users.
     Own,
     InForce,
@@ -49,10 +49,10 @@ pub enum UsersToSave {
 impl UserSet {
     /// Overlays the cluster-wide users from `before` on this set, which has just been loaded from a
     /// file.
-    pub(super) fn overlay_shared_users(&mut self, before: &UserSet) {
-        for (name, UserLayers { shared, .. }) in &before.shared {
+    pub(super) fn overlay_cluster_users(&mut self, before: &UserSet) {
+        for (name, UserDefinitions { shared, .. }) in &before.shared {
             let own = self.put(name, shared.clone());
-            self.shared.insert(name.clone(), UserLayers { shared: shared.clone(), own });
+            self.shared.insert(name.clone(), UserDefinitions { shared: shared.clone(), own });
         }
         self.admit_only(before.admitted.clone());
     }
@@ -63,7 +63,7 @@ impl UserSet {
         let own = self.by_name.keys().filter(|name| !self.shared.contains_key(*name));
         for name in own.filter(|name| !self.admits(name)).cloned().collect::<Vec<_>>() {
             let own = self.put(&name, None);
-            self.shared.insert(name, UserLayers { shared: None, own });
+            self.shared.insert(name, UserDefinitions { shared: None, own });
         }
     }
 
@@ -89,20 +89,20 @@ impl UserSet {
 impl AclStore {
     /// Returns the user that would result from applying a client's rules, without changing the
     /// store.
-    pub fn draft_user<R: AsRef<[u8]>>(
+    pub fn preview_user_with_rules<R: AsRef<[u8]>>(
         &self,
         name: &[u8],
-        basis: BaseUser,
+        basis: UserUpdateBase,
         rules: &[R],
     ) -> Result<User, SetUserError> {
         check_name(name)?;
         let mut user = match basis {
-            BaseUser::New => self.new_user(name),
-            BaseUser::Existing(user) => User::clone(&user),
+            UserUpdateBase::New => self.new_user(name),
+            UserUpdateBase::Existing(user) => User::clone(&user),
         };
         // A stored definition does not record whether `reset` grants all channels, so use the
         // current setting.
-        user.starts_with_channels = self.grants_channels();
+        user.starts_with_channels = self.allows_channels_by_default();
         user.apply_client_rules(rules, self.commands)?;
         Ok(user)
     }
@@ -111,7 +111,7 @@ impl AclStore {
     pub fn parse_cluster_user(&self, name: &str, line: &str) -> Result<User, SetUserError> {
         let rules: Vec<&str> = line.split(' ').skip(2).collect();
         let mut user = User::powerless(name.as_bytes());
-        user.apply_all(&rules, self.commands)?;
+        user.apply_rules(&rules, self.commands)?;
         Ok(user)
     }
 
@@ -120,7 +120,7 @@ impl AclStore {
     /// users that it lists remain usable.
     pub fn set_cluster_users(
         &self,
-        entries: BTreeMap<&[u8], SharedUserUpdate>,
+        entries: BTreeMap<&[u8], ClusterUserUpdate>,
         admitted: Option<BTreeSet<String>>,
     ) {
         self.modify_users(|users| {
@@ -129,7 +129,10 @@ impl AclStore {
                 // users and close their connections.
                 for name in entries.keys() {
                     let own = users.local_user(name).cloned();
-                    users.shared.entry((*name).into()).or_insert(UserLayers { shared: None, own });
+                    users
+                        .shared
+                        .entry((*name).into())
+                        .or_insert(UserDefinitions { shared: None, own });
                 }
                 users.admit_only(admitted);
             }
@@ -140,27 +143,27 @@ impl AclStore {
                     self.put_with_id(users, &name, layers.own);
                 } else {
                     users.put(&name, None);
-                    users.shared.insert(name, UserLayers { shared: None, ..layers });
+                    users.shared.insert(name, UserDefinitions { shared: None, ..layers });
                 }
             }
             entries.into_iter().for_each(|(name, update)| self.update(users, name, update));
         });
     }
 
-    fn update(&self, users: &mut UserSet, name: &[u8], update: SharedUserUpdate) {
+    fn update(&self, users: &mut UserSet, name: &[u8], update: ClusterUserUpdate) {
         let own = users.local_user(name).cloned();
         let shared = match update {
-            SharedUserUpdate::Unchanged => return,
-            SharedUserUpdate::Changed(user) => Some(user),
-            SharedUserUpdate::Recreated(user) => {
+            ClusterUserUpdate::Unchanged => return,
+            ClusterUserUpdate::Changed(user) => Some(user),
+            ClusterUserUpdate::Recreated(user) => {
                 users.put(name, None);
                 Some(user)
             }
-            SharedUserUpdate::Deleted => (name == DEFAULT).then(|| User::powerless(name)),
+            ClusterUserUpdate::Deleted => (name == DEFAULT).then(|| User::powerless(name)),
         };
         let shared = shared.map(Arc::new);
         self.put_with_id(users, name, shared.clone());
-        users.shared.insert(name.into(), UserLayers { shared, own });
+        users.shared.insert(name.into(), UserDefinitions { shared, own });
     }
 
     /// Returns whether the cluster defines the `default` user.
@@ -173,7 +176,8 @@ impl AclStore {
     pub fn overridden_local_users(&self) -> Vec<String> {
         let line = |user: &Option<Arc<User>>| user.as_deref().map(User::to_acl_line);
         self.with_users(|users| {
-            let differs = |it: &UserLayers| it.own.is_some() && line(&it.own) != line(&it.shared);
+            let differs =
+                |it: &UserDefinitions| it.own.is_some() && line(&it.own) != line(&it.shared);
             let found = users.shared.iter().filter(|(_, layers)| differs(layers));
             found.map(|(name, _)| to_string_lossy(name)).collect()
         })
@@ -181,20 +185,20 @@ impl AclStore {
 
     /// Like [`acl_lines`](AclStore::acl_lines), but returns the users that are written to the
     /// node's files.
-    pub fn saved_lines(&self, saved: UsersToSave) -> Vec<Vec<u8>> {
+    pub fn acl_lines_to_save(&self, saved: UserSaveScope) -> Vec<Vec<u8>> {
         self.saved(saved).users().map(User::to_acl_line).collect()
     }
 
     /// Returns whether `password` is the only password of the `default` user.
-    pub fn is_default_password(&self, saved: UsersToSave, password: &[u8]) -> bool {
+    pub fn is_default_password(&self, saved: UserSaveScope, password: &[u8]) -> bool {
         let only = PasswordDigest::from_password(password).to_string();
         let users = self.saved(saved);
         users.by_name.get(DEFAULT).is_some_and(|user| user.description().passwords == [only])
     }
 
-    fn saved(&self, saved: UsersToSave) -> UserSet {
+    fn saved(&self, saved: UserSaveScope) -> UserSet {
         let mut users = self.with_users(UserSet::clone);
-        if saved == UsersToSave::Own {
+        if saved == UserSaveScope::Own {
             for (name, layers) in std::mem::take(&mut users.shared) {
                 users.put(&name, layers.own);
             }
@@ -207,7 +211,7 @@ impl AclStore {
     fn put_with_id(&self, users: &mut UserSet, name: &[u8], mut user: Option<Arc<User>>) {
         if let Some(user) = &mut user {
             let known = users.by_name.get(name).map(|known| known.id);
-            Arc::make_mut(user).id = known.unwrap_or_else(|| self.new_id());
+            Arc::make_mut(user).id = known.unwrap_or_else(|| self.allocate_user_id());
         }
         users.put(name, user);
     }

@@ -9,7 +9,7 @@ use aryavarth_settings::ChannelsOfNewUsers;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use super::error::SetUserError;
-use super::failures::FailedLogins;
+use super::failures::FailedLoginTracker;
 use super::log::AclLog;
 use super::password::PasswordDigest;
 use super::shared::SharedUsers;
@@ -43,7 +43,7 @@ impl UserSet {
         let known = self.by_name.get(DEFAULT).map(|user| User::clone(user));
         let mut user = known.unwrap_or_else(|| default_user(commands));
         let rules = [b"resetpass".to_vec(), [b">", password].concat()];
-        user.apply_all(&rules, commands).expect("the rules are well formed");
+        user.apply_rules(&rules, commands).expect("the rules are well formed");
         self.insert(user);
     }
 
@@ -76,7 +76,7 @@ pub struct AclStore {
     grants_channels: AtomicBool,
     log: Mutex<AclLog>,
     /// Recent failed logins by address, used to throttle password guessing.
-    pub failed_logins: FailedLogins,
+    pub failed_logins: FailedLoginTracker,
     /// A dummy user whose password is checked when the username is unknown, so that timing does not
     /// reveal which users exist.
     nobody: User,
@@ -99,15 +99,15 @@ impl std::error::Error for WrongPassword {}
 /// The error for an attempt to delete the `default` user. The reply is its message prefixed with
 /// `ERR `.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct DeleteDefaultError;
+pub struct DeleteDefaultUserError;
 
-impl fmt::Display for DeleteDefaultError {
+impl fmt::Display for DeleteDefaultUserError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("The 'default' user cannot be removed")
     }
 }
 
-impl std::error::Error for DeleteDefaultError {}
+impl std::error::Error for DeleteDefaultUserError {}
 
 impl AclStore {
     /// Creates a store that contains only the `default` user, with all permissions and no password.
@@ -121,14 +121,14 @@ impl AclStore {
             next_id: AtomicU64::new(1),
             grants_channels: AtomicBool::new(false),
             log: Mutex::new(AclLog::default()),
-            failed_logins: FailedLogins::default(),
+            failed_logins: FailedLoginTracker::default(),
             nobody: User::new(UserId(0), b""),
             writing: Mutex::default(),
         }
     }
 
     /// Applies `acl-pubsub-default` to users that are created from now on.
-    pub fn set_channels_of_new_users(&self, channels: ChannelsOfNewUsers) {
+    pub fn set_default_channel_access(&self, channels: ChannelsOfNewUsers) {
         self.grants_channels.store(channels == ChannelsOfNewUsers::All, Ordering::Relaxed);
     }
 
@@ -169,7 +169,7 @@ impl AclStore {
                 Some(user) => User::clone(user),
                 None => self.new_user(name),
             };
-            user.apply_all(rules, self.commands)?;
+            user.apply_rules(rules, self.commands)?;
             users.insert(user);
             Ok(())
         })
@@ -185,16 +185,19 @@ impl AclStore {
         self.modify_users(|users| {
             let hidden = users.shared.get_mut(DEFAULT).and_then(|layers| layers.own.as_mut());
             for user in users.by_name.get_mut(DEFAULT).into_iter().chain(hidden) {
-                let applied = Arc::make_mut(user).apply_all(&rules, self.commands);
+                let applied = Arc::make_mut(user).apply_rules(&rules, self.commands);
                 applied.expect("the rules are well formed");
             }
         });
     }
 
     /// Deletes users for `ACL DELUSER`, and returns how many were deleted.
-    pub fn delete_users<N: AsRef<[u8]>>(&self, names: &[N]) -> Result<usize, DeleteDefaultError> {
+    pub fn delete_users<N: AsRef<[u8]>>(
+        &self,
+        names: &[N],
+    ) -> Result<usize, DeleteDefaultUserError> {
         if names.iter().any(|name| name.as_ref() == DEFAULT) {
-            return Err(DeleteDefaultError);
+            return Err(DeleteDefaultUserError);
         }
         Ok(self.modify_users(|users| {
             let deleted = names.iter().filter(|name| users.by_name.remove(name.as_ref()).is_some());
@@ -209,10 +212,10 @@ impl AclStore {
             set.insert(default_user(self.commands));
         }
         self.modify_users(|users| {
-            set.overlay_shared_users(users);
+            set.overlay_cluster_users(users);
             for (name, user) in &mut set.by_name {
                 let known = users.by_name.get(name).map(|known| known.id);
-                Arc::make_mut(user).id = known.unwrap_or_else(|| self.new_id());
+                Arc::make_mut(user).id = known.unwrap_or_else(|| self.allocate_user_id());
             }
             *users = set;
         });
@@ -234,7 +237,7 @@ impl AclStore {
         let user = self.get(name);
         let right = user.as_deref().unwrap_or(&self.nobody).has_password(&digest);
         match user {
-            Some(user) if user.is_enabled() && (right || user.needs_no_password()) => {
+            Some(user) if user.is_enabled() && (right || user.is_passwordless()) => {
                 Ok(Login { user, generation, password: Some(digest) })
             }
             _ => Err(WrongPassword),
@@ -242,7 +245,7 @@ impl AclStore {
     }
 
     /// Creates a login for a user whose password has already been verified by another node.
-    pub fn login_verified(&self, name: &[u8]) -> Option<Login> {
+    pub fn login_preauthenticated(&self, name: &[u8]) -> Option<Login> {
         let generation = self.generation();
         Some(Login { user: self.get(name)?, generation, password: None })
     }
@@ -259,18 +262,18 @@ impl AclStore {
     }
 
     pub(super) fn new_user(&self, name: &[u8]) -> User {
-        let user = User::new(self.new_id(), name);
-        match self.grants_channels() {
+        let user = User::new(self.allocate_user_id(), name);
+        match self.allows_channels_by_default() {
             true => user.with_all_channels(),
             false => user,
         }
     }
 
-    pub(super) fn grants_channels(&self) -> bool {
+    pub(super) fn allows_channels_by_default(&self) -> bool {
         self.grants_channels.load(Ordering::Relaxed)
     }
 
-    pub(super) fn new_id(&self) -> UserId {
+    pub(super) fn allocate_user_id(&self) -> UserId {
         UserId(self.next_id.fetch_add(1, Ordering::Relaxed))
     }
 
@@ -291,7 +294,7 @@ impl AclStore {
 fn default_user(commands: CommandList) -> User {
     let mut user = User::new(UserId(0), DEFAULT);
     let rules = ["+@all", "~*", "&*", "on", "nopass"];
-    user.apply_all(&rules, commands).expect("the rules are well formed");
+    user.apply_rules(&rules, commands).expect("the rules are well formed");
     user
 }
 
@@ -333,7 +336,7 @@ impl Login {
 
     /// Returns whether the cached user still accepts the password of this login.
     pub fn has_valid_password(&self) -> bool {
-        self.user.needs_no_password()
+        self.user.is_passwordless()
             || self.password.as_ref().is_some_and(|digest| self.user.has_password(digest))
     }
 
@@ -350,7 +353,7 @@ impl Login {
 
     /// Returns whether the connection may run commands without authenticating, which requires
     /// `default` to be enabled and have no password.
-    pub fn needs_no_authentication(&self) -> bool {
-        self.user.is_enabled() && self.user.needs_no_password()
+    pub fn is_auth_optional(&self) -> bool {
+        self.user.is_enabled() && self.user.is_passwordless()
     }
 }

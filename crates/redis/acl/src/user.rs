@@ -114,7 +114,7 @@ impl User {
         self.enabled
     }
 
-    pub fn needs_no_password(&self) -> bool {
+    pub fn is_passwordless(&self) -> bool {
         self.no_password
     }
 
@@ -145,7 +145,7 @@ impl User {
 
     /// Applies `rules` in order, resolving command names in `commands`. After an error, the user
     /// may be partially modified and must be discarded.
-    pub(super) fn apply_all<R: AsRef<[u8]>>(
+    pub(super) fn apply_rules<R: AsRef<[u8]>>(
         &mut self,
         rules: &[R],
         commands: CommandList,
@@ -153,7 +153,7 @@ impl User {
         self.apply_checked(rules, commands, |_| Ok(()))
     }
 
-    /// Like [`apply_all`](User::apply_all), but also limits the matching cost of the patterns. A
+    /// Like [`apply_rules`](User::apply_rules), but also limits the matching cost of the patterns. A
     /// user from a file that already exceeds the limit can still be changed, as long as its cost
     /// does not grow.
     pub(super) fn apply_client_rules<R: AsRef<[u8]>>(
@@ -300,7 +300,7 @@ fn merge_selectors<R: AsRef<[u8]>>(rules: &[R]) -> Result<Vec<Vec<u8>>, SetUserE
 /// Checks that a username is not too long and contains no whitespace or NUL.
 pub(super) fn check_name(name: &[u8]) -> Result<(), SetUserError> {
     match name {
-        _ if name.len() > super::error::LONGEST_NAME => Err(SetUserError::LongName),
+        _ if name.len() > super::error::MAX_USERNAME_LENGTH => Err(SetUserError::LongName),
         _ if super::selector::has_spaces(name) => Err(SetUserError::Name),
         _ => Ok(()),
     }

@@ -7,7 +7,7 @@ use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_keyspace::handles::distinct_keys::DistinctKeys;
 use aryavarth_resp::{Args, Arguments, Reply};
 use aryavarth_types::bitfield::{self, BitfieldAccess, BitfieldChange, BitfieldOperation};
-use aryavarth_types::bits::{self, Bit, Operation, RangeUnit, Span};
+use aryavarth_types::bits::{self, Bit, BitOperation, RangeUnit, Span};
 
 use super::definition::Command;
 use super::string::substrings::max_string_length;
@@ -64,7 +64,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arity(-4)
         .flags("write denyoom")
         .key(2, "OW update")
-        .keys_in(3, -1, 1, "RO access")
+        .keys_in_range(3, -1, 1, "RO access")
         .counts_hits()
         .docs(
             "Combines strings bit by bit, and writes the result to a key",
@@ -141,7 +141,7 @@ fn setbit(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     let old = cx.string(&args[1]).modify(|string| {
         let mut byte = string.read(place..place + 1)?;
         let is_behind = byte.is_empty();
-        let old = bits::set(&mut byte, offset % 8, bit);
+        let old = bits::set_bit(&mut byte, offset % 8, bit);
         if old == bit && !is_behind {
             return Ok((old, None));
         }
@@ -159,7 +159,7 @@ fn getbit(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     let offset = bits::parse_offset(&args[2], most).map_err(CommandError::from_reason)?;
     let place = (offset / 8) as usize;
     let byte = |length: usize| place.min(length)..(place + 1).min(length);
-    let bit = cx.string(&args[1]).read_range(byte, |byte| bits::get(byte, offset % 8))?;
+    let bit = cx.string(&args[1]).read_range(byte, |byte| bits::get_bit(byte, offset % 8))?;
     reply.integer(bit.unwrap_or(Bit::Clear).to_i64());
     Ok(())
 }
@@ -209,7 +209,7 @@ fn bitpos(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
 /// `BITOP operation destkey key [key …]`
 fn bitop(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let operation =
-        Operation::parse(&args[1], args.len() - 3).map_err(CommandError::from_reason)?;
+        BitOperation::parse(&args[1], args.len() - 3).map_err(CommandError::from_reason)?;
     let target = &args[2];
     let sources = args.starting_at(3);
     let DistinctKeys { keys, places } = DistinctKeys::from_keys(sources.iter());
@@ -223,9 +223,9 @@ fn bitop(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
     let places = operation.deduplicate_operands(&places);
     // An empty result needs no size check, because it at most removes the target.
     if most > 0 {
-        cx.limits().check(target, most)?;
+        cx.batch_limits().check_write(target, most)?;
     }
-    cx.work_budget().expect_bytes(total)?;
+    cx.work_budget().declare_bytes_to_copy(total)?;
     let result = combine(cx, operation, &keys, &places)?;
     let length = result.len();
     if result.is_empty() {
@@ -235,7 +235,7 @@ fn bitop(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
     } else {
         cx.string(target).replace(result)?;
     }
-    reply.count(length);
+    reply.unsigned_integer(length);
     Ok(())
 }
 
@@ -243,7 +243,7 @@ fn bitop(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
 /// `keys`.
 fn combine(
     cx: &mut Context<'_, '_>,
-    operation: Operation,
+    operation: BitOperation,
     keys: &[&[u8]],
     places: &[usize],
 ) -> Result<Vec<u8>, CommandError> {
@@ -252,7 +252,7 @@ fn combine(
         values.push(cx.string(key).value()?.map_or_else(Vec::new, |value| value.bytes));
     }
     let sources: Vec<&[u8]> = places.iter().map(|place| values[*place].as_slice()).collect();
-    Ok(bits::combine(operation, &sources))
+    Ok(bits::apply_bit_operation(operation, &sources))
 }
 
 /// `BITFIELD key [GET type offset | [OVERFLOW …] SET type offset value | INCRBY type offset by …]`
@@ -266,7 +266,7 @@ fn bitfield(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
         let mut event = None;
         for step in steps {
             let mut bytes = string.read(step.byte_range())?;
-            let outcome = bitfield::apply(&mut bytes, &[step.relative_to_first_byte()]);
+            let outcome = bitfield::apply_operations(&mut bytes, &[step.relative_to_first_byte()]);
             if outcome.change == BitfieldChange::Changed {
                 string.write(step.byte_range().start, &bytes)?;
                 event = Some("setbit");
@@ -318,7 +318,7 @@ fn parse_within_max_length<T, E: std::fmt::Display>(
 ) -> Result<T, CommandError> {
     parse(max_string_length(cx)).map_err(|error| {
         match parse(cx.config().hot_settings().max_argument_length()) {
-            Ok(_) => CommandError::from_reason(error).into_limit(),
+            Ok(_) => CommandError::from_reason(error).into_limit_error(),
             Err(error) => CommandError::from_reason(error),
         }
     })
@@ -332,14 +332,14 @@ fn read_steps(
 ) -> CommandResult {
     let parts: Vec<_> = steps.iter().map(BitfieldOperation::byte_range).collect();
     let numbers = cx.string(key).read_ranges(&parts, |number, bytes| {
-        bitfield::read(bytes, &[steps[number].relative_to_first_byte()])
+        bitfield::run_read_operations(bytes, &[steps[number].relative_to_first_byte()])
     })?;
     answer_steps(&numbers.concat(), reply);
     Ok(())
 }
 
 fn answer_steps(numbers: &[Option<i64>], reply: &mut Reply<'_>) {
-    reply.array(numbers.len());
+    reply.array_header(numbers.len());
     for number in numbers {
         reply.integer_or_null(*number);
     }

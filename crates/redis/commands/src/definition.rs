@@ -18,7 +18,7 @@ use aryavarth_acl::spec::arg::Argument;
 use aryavarth_acl::spec::flags::{Categories, Flags, KeyFlags};
 use aryavarth_acl::spec::keys::{BeginSearch, FindKey, FindKeys, KeySpec};
 use aryavarth_acl::spec::{
-    ChannelArguments, CommandSpec, KeyFlagsFn, Properties, RunsOn, SpecialCommand,
+    ChannelArguments, CommandProperties, CommandSpec, ExecutingNode, KeyFlagsFn, SpecialCommand,
 };
 pub(crate) use aryavarth_keyspace::handles::context::Handler;
 use aryavarth_resp::Args;
@@ -122,12 +122,12 @@ impl<H: Copy> Definition<H> {
     /// one of `RO`, `RW`, `OW` (overwrite) or `RM` (remove), then `access` if the reply reveals the
     /// value, and `update`, `insert` or `delete` for a write.
     pub const fn key(self, index: u8, flags: &str) -> Self {
-        self.keys_in(index, 0, 1, flags)
+        self.keys_in_range(index, 0, 1, flags)
     }
 
     /// Declares that every `step`-th argument starting at `first` is a key. `last` is relative to
     /// `first`, or to the end if it is negative, with -1 meaning the last argument.
-    pub const fn keys_in(self, first: u8, last: i32, step: u8, flags: &str) -> Self {
+    pub const fn keys_in_range(self, first: u8, last: i32, step: u8, flags: &str) -> Self {
         let find = FindKeys::Range { last, step, limit: 0 };
         self.key_spec(BeginSearch::Index(first), find, flags)
     }
@@ -220,19 +220,19 @@ impl<H: Copy> Definition<H> {
     }
 
     /// Adds a property. The subcommands of a container inherit its properties.
-    pub const fn property(mut self, property: Properties) -> Self {
+    pub const fn property(mut self, property: CommandProperties) -> Self {
         self.spec.properties = self.spec.properties.with(property);
         self
     }
 
     /// Tags the command so that code outside its handler can recognize it.
-    pub const fn special(mut self, special: SpecialCommand) -> Self {
+    pub const fn special_case(mut self, special: SpecialCommand) -> Self {
         self.spec.special = special;
         self
     }
 
     /// Sets which node of a replicated server runs the command, which must have no keys.
-    pub const fn runs_on(mut self, node: RunsOn) -> Self {
+    pub const fn runs_on(mut self, node: ExecutingNode) -> Self {
         self.spec.runs_on = node;
         self
     }

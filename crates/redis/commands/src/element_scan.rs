@@ -16,7 +16,7 @@ use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, parse_integer};
 use aryavarth_keyspace::handles::all_keys::PatternFilter;
 use aryavarth_keyspace::handles::page::{PageRequest, ScanPaging, scan_position};
-use aryavarth_resp::{Args, CountedItems, Reply};
+use aryavarth_resp::{Args, Reply, ReplyItemBuffer};
 use aryavarth_types::integer::IntegerText;
 
 /// The default value of the `COUNT` option, as in Redis.
@@ -25,7 +25,7 @@ const DEFAULT_COUNT: u64 = 10;
 /// The type of collection being scanned, which determines whether `NOVALUES` or `NOSCORES` is
 /// allowed.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum ScannedType {
+pub(super) enum ScanCollectionType {
     Hash,
     Set,
     SortedSet,
@@ -45,13 +45,13 @@ impl<'a> ElementScan<'a> {
     pub(super) fn parse(
         cx: &mut Context<'_, '_>,
         args: Args<'a>,
-        scanned: ScannedType,
+        scanned: ScanCollectionType,
     ) -> Result<Self, CommandError> {
         let cursor = parse_cursor(&args[2])?;
         let options = ScanOptions::parse(args.starting_at(3), scanned);
         let matches = PatternFilter::new(options.as_ref().ok().and_then(|it| it.pattern))?;
         if matches.is_slow() {
-            cx.work_budget().expect_long_work()?;
+            cx.work_budget().declare_slow_operation()?;
         }
         Ok(ElementScan { cursor, options, matches })
     }
@@ -76,7 +76,7 @@ impl<'a> ElementScan<'a> {
             ScanPaging::Pages => self.page_request().next_cursor(names),
         };
         let matches = self.matches.clone();
-        let found = CountedItems::new(reply);
+        let found = ReplyItemBuffer::new(reply);
         Ok(ElementPage { from: self.cursor, next, matches, is_without_values, found })
     }
 }
@@ -95,7 +95,7 @@ impl<'a> ScanOptions<'a> {
     ///
     /// # Errors
     /// Fails if an option is unknown or lacks a valid value.
-    fn parse(args: Args<'a>, scanned: ScannedType) -> Result<ScanOptions<'a>, CommandError> {
+    fn parse(args: Args<'a>, scanned: ScanCollectionType) -> Result<ScanOptions<'a>, CommandError> {
         let mut options =
             ScanOptions { count: DEFAULT_COUNT, pattern: None, is_without_values: false };
         let mut number = 0;
@@ -104,10 +104,13 @@ impl<'a> ScanOptions<'a> {
             if args.matches_keyword(number, "NOVALUES") || args.matches_keyword(number, "NOSCORES")
             {
                 let (taker, text) = match args.matches_keyword(number, "NOVALUES") {
-                    true => (ScannedType::Hash, "ERR NOVALUES option can only be used in HSCAN"),
-                    false => {
-                        (ScannedType::SortedSet, "ERR NOSCORES option can only be used in ZSCAN")
+                    true => {
+                        (ScanCollectionType::Hash, "ERR NOVALUES option can only be used in HSCAN")
                     }
+                    false => (
+                        ScanCollectionType::SortedSet,
+                        "ERR NOSCORES option can only be used in ZSCAN",
+                    ),
                 };
                 refusal = refusal.or((scanned != taker).then_some(text));
                 options.is_without_values = true;
@@ -146,7 +149,7 @@ pub(super) struct ElementPage<'r> {
     next: Option<u64>,
     matches: PatternFilter,
     is_without_values: bool,
-    found: CountedItems<'r>,
+    found: ReplyItemBuffer<'r>,
 }
 
 impl ElementPage<'_> {
@@ -154,7 +157,7 @@ impl ElementPage<'_> {
     pub(super) fn includes(&self, name: &[u8]) -> bool {
         let is_all = self.from == 0 && self.next.is_none();
         (is_all || (self.from..self.next.unwrap_or(u64::MAX)).contains(&scan_position(name)))
-            && self.matches.accept(name)
+            && self.matches.matches(name)
     }
 
     /// Adds an element's name to the page.
@@ -174,11 +177,11 @@ impl ElementPage<'_> {
 /// exist.
 pub(super) fn reply_with_page(page: Option<ElementPage<'_>>, reply: &mut Reply<'_>) {
     let next = page.as_ref().and_then(|page| page.next).unwrap_or(0);
-    reply.array(2);
+    reply.array_header(2);
     reply.bulk(IntegerText::from_u64(next).as_bytes());
     match page {
         Some(page) => page.found.write_array(reply),
-        None => reply.array(0),
+        None => reply.array_header(0),
     }
 }
 

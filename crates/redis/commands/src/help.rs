@@ -21,17 +21,17 @@ pub fn reply_with_help<H>(
     let mut entries: Vec<_> =
         subcommands.iter().filter(|it| it.special != SpecialCommand::Help).map(entry).collect();
     entries.sort();
-    write(reply, &spec.full_name.trim_end_matches("|help").to_uppercase(), &entries);
+    write_help(reply, &spec.full_name.trim_end_matches("|help").to_uppercase(), &entries);
     Ok(())
 }
 
 /// Writes a help reply: a heading, then the syntax and summary of each entry and of `HELP` itself.
-pub fn write(reply: &mut Reply<'_>, container: &str, entries: &[(impl AsRef<str>, &str)]) {
-    reply.array(2 * entries.len() + 3);
-    reply.simple(&format!("{container} <subcommand> takes one of these forms:"));
+pub fn write_help(reply: &mut Reply<'_>, container: &str, entries: &[(impl AsRef<str>, &str)]) {
+    reply.array_header(2 * entries.len() + 3);
+    reply.simple_string(&format!("{container} <subcommand> takes one of these forms:"));
     let entries = entries.iter().map(|(syntax, summary)| (syntax.as_ref(), *summary));
     for (syntax, summary) in entries.chain([("HELP", "Shows this list")]) {
-        reply.simple(syntax);
-        reply.simple(&format!("    {summary}."));
+        reply.simple_string(syntax);
+        reply.simple_string(&format!("    {summary}."));
     }
 }

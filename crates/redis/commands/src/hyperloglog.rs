@@ -5,11 +5,11 @@
 //! here, so a cached estimate is used only if the value already came with one.
 
 use aryavarth::UnixMillis;
-use aryavarth_acl::spec::{Properties, arg};
+use aryavarth_acl::spec::{CommandProperties, arg};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, truncate_for_error};
 use aryavarth_keyspace::handles::distinct_keys::DistinctKeys;
-use aryavarth_keyspace::handles::string::StringBytes;
+use aryavarth_keyspace::handles::string::StringAccessor;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_types::hyperloglog::{DenseUpdate, HEADER, Header, HyperLogLog, Registers};
 
@@ -27,10 +27,10 @@ pub(super) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::KEY, arg::string("element").optional().multiple()]),
     Command::new("pfcount", pfcount)
-        .property(Properties::REPLAYABLE)
+        .property(CommandProperties::REPLAYABLE)
         .arity(-2)
         .flags("readonly")
-        .keys_in(1, -1, 1, "RW access")
+        .keys_in_range(1, -1, 1, "RW access")
         .docs(
             "Estimates how many distinct items some HyperLogLogs have recorded together",
             "2.8.9",
@@ -41,7 +41,7 @@ pub(super) const COMMANDS: &[Command] = &[
         .arity(-2)
         .flags("write denyoom")
         .key(1, "RW access insert")
-        .keys_in(2, -1, 1, "RO access")
+        .keys_in_range(2, -1, 1, "RO access")
         .docs(
             "Adds the items that other HyperLogLogs have recorded to the first one",
             "2.8.9",
@@ -92,14 +92,14 @@ fn store(
 }
 
 /// Reads the HyperLogLog header, or returns `None` if the key does not exist.
-fn header(string: &mut StringBytes<'_, '_, '_>) -> Result<Option<Header>, CommandError> {
+fn header(string: &mut StringAccessor<'_, '_, '_>) -> Result<Option<Header>, CommandError> {
     if !string.exists() {
         return Ok(None);
     }
     Ok(Some(Header::new(&string.read(0..HEADER)?, string.len())?))
 }
 
-fn whole(string: &mut StringBytes<'_, '_, '_>) -> Result<HyperLogLog, CommandError> {
+fn whole(string: &mut StringAccessor<'_, '_, '_>) -> Result<HyperLogLog, CommandError> {
     Ok(HyperLogLog::new(string.read(0..string.len())?)?)
 }
 
@@ -122,7 +122,7 @@ fn pfadd(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
 
 /// Adds elements to a dense HyperLogLog. Returns whether it has changed.
 fn add_in_place(
-    string: &mut StringBytes<'_, '_, '_>,
+    string: &mut StringAccessor<'_, '_, '_>,
     header: Header,
     elements: Args<'_>,
 ) -> Result<bool, CommandError> {
@@ -144,7 +144,7 @@ fn add_in_place(
 
 /// Adds elements by loading the whole HyperLogLog, or creating one. Returns whether it has changed.
 fn add_to_whole(
-    string: &mut StringBytes<'_, '_, '_>,
+    string: &mut StringAccessor<'_, '_, '_>,
     elements: Args<'_>,
     sparse_length: usize,
 ) -> Result<bool, CommandError> {
@@ -159,7 +159,7 @@ fn add_to_whole(
         value.invalidate_estimate();
         match was_dense {
             true => string.write(0, value.as_bytes())?,
-            false => string.replace_with_shifted(value.into_bytes()),
+            false => string.replace_contents(value.into_bytes()),
         }
     }
     Ok(is_changed)
@@ -168,15 +168,15 @@ fn add_to_whole(
 /// `PFCOUNT key [key …]`
 fn pfcount(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let estimate = if args.len() == 2 {
-        let estimate = |string: &mut StringBytes<'_, '_, '_>| {
+        let estimate = |string: &mut StringAccessor<'_, '_, '_>| {
             let Some(header) = header(string)? else { return Ok(0) };
-            header.cached_estimate().map_or_else(|| Ok(whole(string)?.estimate()?), Ok)
+            header.cached_estimate().map_or_else(|| Ok(whole(string)?.estimate_cardinality()?), Ok)
         };
-        cx.string(&args[1]).inspect(estimate)?
+        cx.string(&args[1]).with_random_access(estimate)?
     } else {
         cx.enable_uncommitted_reads();
         let (registers, _) = merged(cx, args.starting_at(1))?;
-        registers.estimate()
+        registers.estimate_cardinality()
     };
     reply.integer(estimate.cast_signed());
     Ok(())
@@ -225,14 +225,14 @@ fn pfdebug(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
     }
     if args.matches_keyword(1, "GETREG") {
         let registers = value.registers()?;
-        reply.array(registers.values().len());
+        reply.array_header(registers.values().len());
         registers.values().iter().for_each(|value| reply.integer(i64::from(*value)));
     } else if args.matches_keyword(1, "TODENSE") {
         reply.integer(i64::from(!was_dense));
     } else if args.matches_keyword(1, "ENCODING") {
-        reply.simple(if was_dense { "dense" } else { "sparse" });
+        reply.simple_string(if was_dense { "dense" } else { "sparse" });
     } else if args.matches_keyword(1, "DECODE") {
-        let runs = value.runs_as_text()?;
+        let runs = value.format_sparse_runs()?;
         let runs = runs.ok_or(CommandError::text("ERR HLL encoding is not sparse"))?;
         reply.bulk(runs.as_bytes());
     } else {
@@ -257,7 +257,7 @@ fn pfselftest(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> C
                 continue;
             }
             checkpoint *= 10;
-            let estimate = value.registers()?.estimate();
+            let estimate = value.registers()?.estimate_cardinality();
             if value.registers()? != dense.registers()? {
                 return Err(CommandError::text("ERR TESTFAILED dense/sparse disagree"));
             }

@@ -16,7 +16,7 @@ pub fn parse_keyword<T: Copy>(
 
 /// Parses the `flags` that appear, in any order, at the start of `args`. Returns which were present
 /// and the remaining arguments.
-pub fn leading_flags<'a, const N: usize>(
+pub fn parse_leading_flags<'a, const N: usize>(
     args: Args<'a>,
     flags: [&str; N],
 ) -> ([bool; N], Args<'a>) {
@@ -30,7 +30,7 @@ pub fn leading_flags<'a, const N: usize>(
 }
 
 /// Returns whether `options` is empty or consists of just `ASYNC` or `SYNC`.
-pub fn is_flush_mode(options: Args<'_>) -> bool {
+pub fn is_valid_flush_mode(options: Args<'_>) -> bool {
     options.is_empty()
         || (options.len() == 1
             && (options.matches_keyword(0, "ASYNC") || options.matches_keyword(0, "SYNC")))

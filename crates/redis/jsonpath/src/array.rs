@@ -13,7 +13,7 @@ pub fn clamp_index(index: i64, length: usize) -> usize {
 
 /// Resolves an index, clamping it to the nearest existing element. Returns `None` for an empty
 /// array.
-pub fn clamp_to_element(index: i64, length: usize) -> Option<usize> {
+pub fn clamp_to_existing_index(index: i64, length: usize) -> Option<usize> {
     Some(clamp_index(index, length).min(length.checked_sub(1)?))
 }
 
@@ -32,7 +32,7 @@ pub fn insert(
         JsonSize::measure(value, budget)?.charge_insertion(around + 1, budget)?;
     }
     let at = index.map_or(elements.len(), |index| clamp_index(index, elements.len()));
-    budget.spend(elements.len() - at)?;
+    budget.charge_steps(elements.len() - at)?;
     elements.splice(at..at, new.iter().cloned());
     Ok(())
 }
@@ -43,8 +43,8 @@ pub fn pop(
     index: i64,
     budget: &mut WorkBudget<'_>,
 ) -> Result<Option<Value>, JsonError> {
-    let Some(at) = clamp_to_element(index, elements.len()) else { return Ok(None) };
-    budget.spend(elements.len() - at)?;
+    let Some(at) = clamp_to_existing_index(index, elements.len()) else { return Ok(None) };
+    budget.charge_steps(elements.len() - at)?;
     Ok(Some(elements.remove(at)))
 }
 
@@ -55,7 +55,7 @@ pub fn trim(
     last: i64,
     budget: &mut WorkBudget<'_>,
 ) -> Result<(), JsonError> {
-    budget.spend(elements.len())?;
+    budget.charge_steps(elements.len())?;
     let kept = range_after_trim(first, last, elements.len());
     elements.truncate(kept.end);
     elements.drain(..kept.start);
@@ -64,7 +64,7 @@ pub fn trim(
 
 /// Returns the range of positions that [`trim`] keeps.
 pub fn range_after_trim(first: i64, last: i64, length: usize) -> Range<usize> {
-    let end = clamp_to_element(last, length).map_or(0, |last| last + 1);
+    let end = clamp_to_existing_index(last, length).map_or(0, |last| last + 1);
     clamp_index(first, length).min(end)..end
 }
 
@@ -76,7 +76,7 @@ pub fn find(
     (start, end): (i64, i64),
     budget: &mut WorkBudget<'_>,
 ) -> Result<Option<usize>, JsonError> {
-    let Some(start) = clamp_to_element(start, elements.len()) else { return Ok(None) };
+    let Some(start) = clamp_to_existing_index(start, elements.len()) else { return Ok(None) };
     let end = if end == 0 { elements.len() } else { clamp_index(end, elements.len()) };
     for (at, element) in elements.iter().enumerate().take(end).skip(start) {
         JsonSize::measure(element, budget)?;

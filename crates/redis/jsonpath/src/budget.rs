@@ -40,16 +40,16 @@ impl<'g> WorkBudget<'g> {
 
     /// Sets the number of remaining steps, in order to continue from an earlier budget. The result
     /// is capped at the fixed limit.
-    pub fn with_steps_left(self, steps: usize) -> WorkBudget<'g> {
+    pub fn with_remaining_steps(self, steps: usize) -> WorkBudget<'g> {
         WorkBudget { steps: MAX_STEPS.saturating_sub(steps), ..self }
     }
 
-    pub fn steps_left(&self) -> usize {
+    pub fn remaining_steps(&self) -> usize {
         MAX_STEPS.saturating_sub(self.steps)
     }
 
     /// Charges `steps` to the budget. Call this before doing the work.
-    pub fn spend(&mut self, steps: usize) -> Result<(), JsonError> {
+    pub fn charge_steps(&mut self, steps: usize) -> Result<(), JsonError> {
         let before = self.steps;
         self.steps = before.saturating_add(steps);
         if self.steps > MAX_STEPS {
@@ -74,7 +74,7 @@ impl<'g> WorkBudget<'g> {
 
     /// Charges the budget for reading `bytes` bytes. Call this before reading them.
     pub fn charge_read(&mut self, bytes: usize) -> Result<(), JsonError> {
-        self.spend(1 + bytes / BYTES_PER_STEP)
+        self.charge_steps(1 + bytes / BYTES_PER_STEP)
     }
 
     /// Charges the budget for allocating and filling a block of `bytes` bytes. Call this before

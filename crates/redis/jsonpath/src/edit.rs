@@ -140,7 +140,7 @@ pub fn clear(value: &mut Value) -> bool {
     true
 }
 
-/// Selects what [`write()`] does when the path matches existing values and when it matches none.
+/// Selects what [`write_at_path()`] does when the path matches existing values and when it matches none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteMode {
     /// Replaces the matched values, or adds an object member if nothing matches.
@@ -153,7 +153,7 @@ pub enum WriteMode {
 }
 
 /// Writes `new` at `path` in the given mode, and returns whether anything was written.
-pub fn write(
+pub fn write_at_path(
     root: &mut Value,
     path: &Path,
     (how, new): (WriteMode, &Value),

@@ -31,5 +31,7 @@ pub use self::budget::{BudgetRequest, WorkBudget};
 pub use self::error::JsonError;
 pub use self::number::ArithmeticOperation;
 pub use self::path::{CandidateChildren, Path};
-pub use self::size::{JsonSize, MAX_NESTING, parsed_size};
-pub use self::text::{JsonFormatting, Selection, parse, parse_with_budget, print, quoted, to_text};
+pub use self::size::{JsonSize, MAX_NESTING, estimate_parsed_size};
+pub use self::text::{
+    JsonFormatting, SelectedValues, parse, parse_with_budget, print, to_quoted_json_string, to_text,
+};

@@ -14,7 +14,7 @@ const MEMBER: usize = 128;
 const CONTAINER: usize = 2 * (ELEMENT + MEMBER);
 
 /// Returns an upper estimate of the memory that [`parse`](crate::parse) needs for `text`, in bytes.
-pub fn parsed_size(text: &[u8]) -> usize {
+pub fn estimate_parsed_size(text: &[u8]) -> usize {
     // Allow extra space, because a string with escapes is decoded through a temporary buffer.
     let mut size = ELEMENT + 3 * text.len();
     let mut bytes = text.iter();

@@ -2,7 +2,7 @@
 
 use crate::edit::{self, WriteMode};
 use crate::{
-    BudgetRequest, JsonError, JsonFormatting, MAX_NESTING, Path, Selection, Value, WorkBudget,
+    BudgetRequest, JsonError, JsonFormatting, MAX_NESTING, Path, SelectedValues, Value, WorkBudget,
 };
 use crate::{parse, parse_with_budget, to_text};
 
@@ -90,7 +90,7 @@ fn memory_is_requested_before_it_is_taken() {
     assert!(parse_with_budget(quoted.as_bytes(), &mut WorkBudget::new(&mut grant)).is_ok());
     let layout = JsonFormatting { indent: &[b' '; 1000], ..JsonFormatting::default() };
     let printed =
-        layout.print(&Selection::One(&value(&nested(99))), &mut WorkBudget::new(&mut grant));
+        layout.print(&SelectedValues::One(&value(&nested(99))), &mut WorkBudget::new(&mut grant));
     assert_eq!(printed, Err(JsonError::Refused));
 }
 
@@ -103,7 +103,7 @@ fn no_write_nests_deeper_than_the_parser_reads() {
         let write = |count| {
             let mut root = value(r#"{"a":1}"#);
             let new = value(&nested(count));
-            edit::write(&mut root, &path(text), (how, &new), &mut WorkBudget::default())?;
+            edit::write_at_path(&mut root, &path(text), (how, &new), &mut WorkBudget::default())?;
             parse(to_text(&root).as_bytes()).map(drop)
         };
         assert_eq!(write(MAX_NESTING - 1), Ok(()));

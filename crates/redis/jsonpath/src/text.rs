@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use serde::{Serialize, Serializer};
 use serde_json::ser::{CompactFormatter, Formatter};
 
-use crate::size::parsed_size;
+use crate::size::estimate_parsed_size;
 use crate::{JsonError, Value, WorkBudget};
 
 /// Maximum length of serialized JSON, in bytes.
@@ -17,7 +17,7 @@ pub fn parse(text: &[u8]) -> Result<Value, JsonError> {
 
 pub fn parse_with_budget(text: &[u8], budget: &mut WorkBudget<'_>) -> Result<Value, JsonError> {
     budget.charge_read(text.len())?;
-    budget.charge_allocation(parsed_size(text))?;
+    budget.charge_allocation(estimate_parsed_size(text))?;
     parse(text)
 }
 
@@ -29,26 +29,28 @@ pub fn to_text(value: &Value) -> String {
 }
 
 /// Serializes a member name as a quoted JSON string.
-pub fn quoted(name: &str) -> Vec<u8> {
+pub fn to_quoted_json_string(name: &str) -> Vec<u8> {
     serde_json::to_vec(name).expect("a vector accepts all bytes")
 }
 
 /// The values selected by a command's paths, in the shape in which they are serialized.
 #[derive(Debug)]
-pub enum Selection<'v> {
+pub enum SelectedValues<'v> {
     One(&'v Value),
     /// All matches of one path, serialized as an array.
     All(Vec<&'v Value>),
     /// The results of several paths, serialized as an object keyed by path.
-    ByPath(Vec<(&'v str, Selection<'v>)>),
+    ByPath(Vec<(&'v str, SelectedValues<'v>)>),
 }
 
-impl Serialize for Selection<'_> {
+impl Serialize for SelectedValues<'_> {
     fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
         match self {
-            Selection::One(value) => value.serialize(to),
-            Selection::All(values) => values.serialize(to),
-            Selection::ByPath(parts) => to.collect_map(parts.iter().map(|(path, it)| (path, it))),
+            SelectedValues::One(value) => value.serialize(to),
+            SelectedValues::All(values) => values.serialize(to),
+            SelectedValues::ByPath(parts) => {
+                to.collect_map(parts.iter().map(|(path, it)| (path, it)))
+            }
         }
     }
 }
@@ -66,7 +68,7 @@ pub struct JsonFormatting<'a> {
 impl JsonFormatting<'_> {
     pub fn print(
         self,
-        what: &Selection<'_>,
+        what: &SelectedValues<'_>,
         budget: &mut WorkBudget<'_>,
     ) -> Result<Vec<u8>, JsonError> {
         let mut output = Output { text: Vec::new(), budget, refusal: None };
@@ -82,7 +84,7 @@ impl JsonFormatting<'_> {
 
 /// Serializes `value` like [`to_text`], charging the work to `budget`.
 pub fn print(value: &Value, budget: &mut WorkBudget<'_>) -> Result<Vec<u8>, JsonError> {
-    JsonFormatting::default().print(&Selection::One(value), budget)
+    JsonFormatting::default().print(&SelectedValues::One(value), budget)
 }
 
 struct Output<'b, 'g> {
@@ -96,7 +98,7 @@ impl Output<'_, '_> {
         if self.text.len() + bytes.len() > MAX_TEXT_LENGTH {
             return Err(JsonError::LongText);
         }
-        self.budget.spend(1)?;
+        self.budget.charge_steps(1)?;
         self.budget.reserve(&mut self.text, bytes.len())?;
         self.text.extend_from_slice(bytes);
         Ok(())

@@ -27,8 +27,10 @@ mod tests;
 
 use std::cell::{Cell, RefCell};
 
-use aryavarth::{DiskWait, IndexedRecord, Keyspace, OrderedView, Snapshot, with_max_record_length};
-use aryavarth_base::containment::without_containment;
+use aryavarth::{
+    DiskWaitPolicy, IndexedRecord, Keyspace, OrderedView, Snapshot, with_max_record_length,
+};
+use aryavarth_base::containment::without_panic_containment;
 use aryavarth_types::blocks::Block;
 use aryavarth_types::elements::{part_prefix, suffix};
 use aryavarth_write_path::{BatchId, ChangedRecord, ChangedRecords};
@@ -62,7 +64,7 @@ pub struct CommittedElements<'s> {
     pub keyspace: &'s Keyspace,
     /// The snapshot to read from, or `None` to read the latest records.
     pub snapshot: Option<Snapshot>,
-    pub waiting: DiskWait,
+    pub waiting: DiskWaitPolicy,
     /// The length of the longest record that may be read, in bytes.
     pub longest: usize,
 }
@@ -73,7 +75,7 @@ impl CommittedElements<'_> {
         CommittedElements {
             keyspace,
             snapshot: None,
-            waiting: DiskWait::Allowed,
+            waiting: DiskWaitPolicy::Allowed,
             longest: usize::MAX,
         }
     }
@@ -85,7 +87,7 @@ impl CommittedElements<'_> {
     pub fn read<T>(
         &self,
         changed: Option<ChangedRecords<'_>>,
-        read: impl FnMut(&Blocks<'_>) -> Result<T>,
+        read: impl FnMut(&ElementBlockReader<'_>) -> Result<T>,
     ) -> Result<(T, Option<BatchId>)> {
         self.read_with_editor(None, changed, read)
     }
@@ -97,7 +99,7 @@ impl CommittedElements<'_> {
         &self,
         editor: Option<&BlockEditor>,
         changed: Option<ChangedRecords<'_>>,
-        mut read: impl FnMut(&Blocks<'_>) -> Result<T>,
+        mut read: impl FnMut(&ElementBlockReader<'_>) -> Result<T>,
     ) -> Result<(T, Option<BatchId>)> {
         let mut result = None;
         let batch = self.visit(editor.map(|it| &it.recent), changed, &mut |blocks| {
@@ -114,12 +116,12 @@ impl CommittedElements<'_> {
         &self,
         recent: Option<&RefCell<CachedBlock>>,
         changed: Option<ChangedRecords<'_>>,
-        visit: &mut dyn FnMut(&Blocks<'_>) -> Result<()>,
+        visit: &mut dyn FnMut(&ElementBlockReader<'_>) -> Result<()>,
     ) -> Result<Option<BatchId>> {
         let keyspace = self.keyspace;
         let read = |view: &OrderedView<'_>| {
             let depends = Cell::new(changed.and_then(ChangedRecords::newest_batch));
-            let blocks = Blocks { keyspace, view, changed, depends, recent };
+            let blocks = ElementBlockReader { keyspace, view, changed, depends, recent };
             match visit(&blocks) {
                 // Pass the error back to the store, which retries if compaction has just removed
                 // the file.
@@ -127,7 +129,7 @@ impl CommittedElements<'_> {
                 visited => Ok(visited.map(|()| blocks.depends.get())),
             }
         };
-        without_containment(|| match &self.snapshot {
+        without_panic_containment(|| match &self.snapshot {
             None => with_max_record_length(self.longest, || {
                 self.waiting.during(|| keyspace.in_order(read))
             }),
@@ -136,7 +138,7 @@ impl CommittedElements<'_> {
     }
 }
 
-pub struct Blocks<'b> {
+pub struct ElementBlockReader<'b> {
     keyspace: &'b Keyspace,
     view: &'b OrderedView<'b>,
     changed: Option<ChangedRecords<'b>>,
@@ -185,10 +187,10 @@ fn parse(bytes: &[u8]) -> Result<Block<'_>> {
 
 /// Returns whether `record` is a block that contains an element at or after `key`.
 fn reaches(record: &ChangedRecord<'_>, key: &[u8]) -> bool {
-    record.is_block && parse(record.value).is_ok_and(|it| it.rank(suffix(key)) < it.count())
+    record.is_block && parse(record.value).is_ok_and(|it| it.rank(suffix(key)) < it.element_count())
 }
 
-impl<'b> Blocks<'b> {
+impl<'b> ElementBlockReader<'b> {
     /// Passes the key and value of a record to `take`. If `take` is called twice, its last result
     /// is returned.
     #[inline]
@@ -219,8 +221,10 @@ impl<'b> Blocks<'b> {
     /// removed records, however many precede the element.
     fn locate(&self, key: &[u8]) -> Result<ElementLocation<'b>> {
         let part = part_prefix(key);
-        let changed =
-            self.changed.and_then(|it| it.floor(key)).filter(|it| it.key.starts_with(part));
+        let changed = self
+            .changed
+            .and_then(|it| it.find_at_or_before(key))
+            .filter(|it| it.key.starts_with(part));
         let in_changed = |record: ChangedRecord<'b>| match record.is_block {
             true => ElementLocation::Block(Record::Changed(record)),
             false if record.key == key => ElementLocation::Single(Record::Changed(record)),
@@ -229,7 +233,7 @@ impl<'b> Blocks<'b> {
         if let Some(record) = changed.filter(|it| it.key == key || reaches(it, key)) {
             return Ok(in_changed(record));
         }
-        let Some((stored, is_equal)) = self.view.floor(key)? else {
+        let Some((stored, is_equal)) = self.view.floor_record(key)? else {
             return Ok(changed.map_or(ElementLocation::Behind(None), in_changed));
         };
         if let Some(record) = changed
@@ -247,7 +251,7 @@ impl<'b> Blocks<'b> {
             });
         }
         Ok(match changed {
-            _ if !self.changed.is_some_and(ChangedRecords::has_removed)
+            _ if !self.changed.is_some_and(ChangedRecords::has_removed_records)
                 || !self.is_outdated(&stored)? =>
             {
                 ElementLocation::Block(record)
@@ -276,7 +280,7 @@ impl<'b> Blocks<'b> {
             let block = parse(value)?;
             self.remember(own, value, key);
             let found = block.search(suffix(key)).map(|at| take(block.get(at).value));
-            Ok((found.is_ok(), found != Err(block.count())))
+            Ok((found.is_ok(), found != Err(block.element_count())))
         })?;
         if is_within && matches!(record, Record::Stored(_)) {
             self.depends.set(None);
@@ -286,7 +290,7 @@ impl<'b> Blocks<'b> {
 
     /// Returns the block that starts before `key`, if it may contain elements at or after `key`.
     fn block_spanning(&self, key: &[u8]) -> Result<Option<Record<'b>>> {
-        if suffix(key).is_empty() || !aryavarth_types::blocks::part_uses_blocks(key) {
+        if suffix(key).is_empty() || !aryavarth_types::blocks::supports_block_packing(key) {
             return Ok(None);
         }
         let ElementLocation::Block(record) = self.locate(key)? else { return Ok(None) };

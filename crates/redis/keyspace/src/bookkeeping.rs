@@ -28,7 +28,7 @@ impl BookkeepingBatch {
     ) -> BookkeepingBatch {
         let before = state.is_quiescent().then(|| data.store.last_version());
         let batch = propose(&mut state);
-        BookkeepingBatch { before, batch, next: state.open_batch(), term: state.term() }
+        BookkeepingBatch { before, batch, next: state.open_batch_id(), term: state.term() }
     }
 
     /// Calls `stage` to add element removals to the open batch, and then proposes the batch.
@@ -38,9 +38,9 @@ impl BookkeepingBatch {
         stage: impl FnOnce(&mut QueueState),
     ) -> BookkeepingBatch {
         BookkeepingBatch::propose(data, state, |state| {
-            state.declare_disk_claim(SpaceClaim::Remove);
+            state.set_disk_space_claim(SpaceClaim::Remove);
             stage(state);
-            let batch = state.open_batch();
+            let batch = state.open_batch_id();
             state.flush();
             batch
         })
@@ -53,7 +53,7 @@ impl BookkeepingBatch {
         let Some(before) = self.before.filter(|_| !data.is_sharded()) else { return Ok(()) };
         let mut state = data.write_queues.get(self.batch.queue_id).lock();
         let last = data.store.last_version();
-        let was_alone = state.is_quiescent() && state.open_batch() == self.next;
+        let was_alone = state.is_quiescent() && state.open_batch_id() == self.next;
         // Check that this node is still the leader after reading `last`. If another node had taken
         // over, its writes would have reached the store without passing through this queue.
         if was_alone && data.prepare_write_if_leader(&mut state) && state.term() == self.term {
@@ -65,7 +65,7 @@ impl BookkeepingBatch {
 }
 
 /// Returns the most recent range of sequence numbers that contains only bookkeeping writes.
-pub fn unchanged_sequence_range(data: &Data) -> Range<u64> {
+pub fn latest_bookkeeping_range(data: &Data) -> Range<u64> {
     data.unchanged.lock().clone()
 }
 
@@ -75,11 +75,11 @@ mod tests {
     use aryavarth_write_path::QueueId;
 
     use super::*;
-    use crate::testing::{RefusingLog, data_with_log};
+    use crate::testing::{RejectingLog, new_test_dataset};
 
     #[test]
     fn writes_of_another_leader_are_changes() {
-        let (data, _) = data_with_log(RefusingLog::new);
+        let (data, _) = new_test_dataset(RejectingLog::new);
         let queue = data.write_queues.get(QueueId::FIRST);
         let propose = || {
             let mut batch = WriteBatch::new();
@@ -87,7 +87,7 @@ mod tests {
             BookkeepingBatch::propose(&data, queue.lock(), |state| state.propose(batch))
         };
         propose().commit(&data).unwrap();
-        let before = unchanged_sequence_range(&data);
+        let before = latest_bookkeeping_range(&data);
         assert!(!before.is_empty());
 
         let batch = propose();
@@ -95,6 +95,6 @@ mod tests {
         data.store.set("key", "of a client").unwrap();
         let _ = queue.lock().begin_term(Term(2));
         batch.commit(&data).unwrap();
-        assert_eq!(unchanged_sequence_range(&data), before);
+        assert_eq!(latest_bookkeeping_range(&data), before);
     }
 }

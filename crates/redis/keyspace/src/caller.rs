@@ -9,13 +9,13 @@ use aryavarth_write_path::ClientId;
 
 use crate::Data;
 use crate::fieldsets::Fieldsets;
-use crate::scope::{KeyScope, ReadFrom};
+use crate::scope::{KeyScope, ReadPreference};
 
 /// The session state that is available to data type commands.
-pub struct Caller<'c> {
+pub struct CallerState<'c> {
     pub login: &'c Login,
     pub sender: RequestOrigin,
-    pub reads: &'c ReadFrom,
+    pub reads: &'c ReadPreference,
     pub flags: &'c Arc<ClientFlags>,
     /// The client's ID, if it uses client-side caching and has opted out of invalidations for its
     /// own writes.
@@ -59,29 +59,29 @@ impl ClientFlags {
         self.has_sent_cluster_command.store(true, Ordering::Relaxed);
     }
 
-    pub fn mark_at_forward_port(&self) {
+    pub fn mark_forward_port_client(&self) {
         self.is_at_forward_port.store(true, Ordering::Relaxed);
     }
 
     /// Returns whether the client connected through `forward-port`, either on this node or on the
     /// follower that forwards its requests.
-    pub fn is_at_forward_port(&self) -> bool {
+    pub fn is_forward_port_client(&self) -> bool {
         self.is_at_forward_port.load(Ordering::Relaxed)
     }
 
     /// Returns how this client's commands are routed when their shard is on another node.
     #[inline]
     pub fn routing(&self, data: &Data) -> Routing {
-        match self.is_at_forward_port() {
+        match self.is_forward_port_client() {
             true => Routing::Forward,
             false => data.config.hot_settings().routing(),
         }
     }
 
-    /// Returns whether a client that [expects all shards](ClientFlags::expects_all_shards) might
+    /// Returns whether a client that [expects all shards](ClientFlags::expects_single_server_view) might
     /// actually be cluster-aware, in which case it would query every node and combine the replies.
     pub fn may_be_cluster_aware(&self) -> bool {
-        self.has_sent_cluster_command.load(Ordering::Relaxed) && !self.is_at_forward_port()
+        self.has_sent_cluster_command.load(Ordering::Relaxed) && !self.is_forward_port_client()
     }
 
     pub fn mark_forwarded(&self) {
@@ -89,7 +89,7 @@ impl ClientFlags {
     }
 
     /// Returns whether the client treats a sharded cluster as a single server.
-    pub fn expects_all_shards(&self, data: &Data) -> bool {
+    pub fn expects_single_server_view(&self, data: &Data) -> bool {
         data.is_sharded()
             && !self.knows_cluster.load(Ordering::Relaxed)
             && (self.routing(data) == Routing::Forward || self.is_forwarded.load(Ordering::Relaxed))
@@ -101,7 +101,7 @@ impl ClientFlags {
     }
 
     /// Returns the scope set by [`restrict_scope`](ClientFlags::restrict_scope), if any.
-    pub fn limited_scope(&self) -> Option<&KeyScope> {
+    pub fn restricted_scope(&self) -> Option<&KeyScope> {
         self.part.get().map(Box::as_ref)
     }
 }

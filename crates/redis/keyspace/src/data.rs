@@ -14,7 +14,7 @@ use aryavarth_resp::{Protocol, Reply};
 use aryavarth_settings::{KeyEvents, LiveConfig};
 use aryavarth_topology::{Database, Mode, NodeId};
 use aryavarth_write_path::{
-    BatchError, BatchId, Locked, QueueId, QueueState, TermReadiness, WriteQueues,
+    BatchError, BatchId, LockedKeySet, QueueId, QueueState, TermReadiness, WriteQueues,
 };
 use parking_lot::{Mutex, MutexGuard};
 
@@ -23,11 +23,11 @@ use crate::changes::ChangeStream;
 use crate::cluster::Cluster;
 use crate::databases::Databases;
 use crate::error::CommandError;
-use crate::eviction::Eviction;
+use crate::eviction::EvictionState;
 use crate::eviction::limit::DataLimit;
-use crate::eviction::size::DataSize;
+use crate::eviction::size::DataSizeTracker;
 use crate::host::Host;
-use crate::memory::{ClientMemory, MemoryCharge, MeteredMemory};
+use crate::memory::{ClientMemory, MemoryCharge, MemoryMeter};
 use crate::shutdown::Shutdown;
 use crate::write_lock::WriteLock;
 
@@ -48,7 +48,7 @@ pub struct Data {
     /// Tracks whether the dataset exceeds `maxmemory`.
     pub(crate) limit: DataLimit,
     /// State shared with the thread that evicts keys to enforce `maxmemory`.
-    pub(crate) eviction: Eviction,
+    pub(crate) eviction: EvictionState,
     pub(crate) shutdown: Shutdown,
     pub(crate) host: Box<dyn Host>,
     /// A counter that is incremented whenever commands waiting for key locks should check again.
@@ -58,7 +58,7 @@ pub struct Data {
     changes: Option<Arc<ChangeStream>>,
     is_sharded: bool,
     /// The latest range of sequence numbers without changes to client data. See
-    /// [`unchanged_sequence_range`](crate::bookkeeping::unchanged_sequence_range).
+    /// [`latest_bookkeeping_range`](crate::bookkeeping::latest_bookkeeping_range).
     pub(crate) unchanged: Mutex<Range<u64>>,
     /// Number of times a medium-sized record was copied because its key was renamed or given a new
     /// deadline.
@@ -86,9 +86,9 @@ impl Data {
         let DataComponents { config, store, databases, write_queues, cluster, memory, changes } =
             parts;
         let settings = config.snapshot();
-        let eviction = Eviction::default();
+        let eviction = EvictionState::default();
         eviction.apply_settings(settings.maxmemory, settings.maxmemory_policy, &store);
-        let size = DataSize::new(&databases);
+        let size = DataSizeTracker::new(&databases);
         Data {
             limit: DataLimit::new(settings.maxmemory, settings.maxmemory_policy, &store, size),
             is_sharded: cluster.is_some() && settings.mode() != Mode::Replicated,
@@ -132,7 +132,7 @@ impl Data {
 
     /// Returns the shutdown signal, which background threads check to know when to stop.
     #[inline]
-    pub fn shutdown(&self) -> &Shutdown {
+    pub fn shutdown_signal(&self) -> &Shutdown {
         &self.shutdown
     }
 
@@ -163,13 +163,13 @@ impl Data {
     /// Returns the classes of keyspace events that are enabled for subscribers.
     #[inline]
     pub(crate) fn enabled_key_events(&self) -> KeyEvents {
-        self.write_queues.observers().events()
+        self.write_queues.observers().enabled_events()
     }
 
     /// Publishes a `keymiss` event, or drops it if the workers are congested. Reads are not subject
     /// to backpressure, and a single read can miss many keys.
     #[cold]
-    pub(crate) fn publish_miss(&self, database: Database, key: &[u8]) {
+    pub(crate) fn publish_key_miss(&self, database: Database, key: &[u8]) {
         if !self.host.is_congested() {
             self.host.publish_event(KeyEvents::MISS, "keymiss", database, key);
         }
@@ -204,7 +204,7 @@ impl Data {
 
     /// Starts a reply whose memory is charged to the budget shared by all clients.
     #[inline(always)]
-    pub fn reply<'r>(
+    pub fn new_reply<'r>(
         &'r self,
         out: &'r mut Vec<u8>,
         protocol: Protocol,
@@ -216,19 +216,19 @@ impl Data {
     /// Starts measuring the memory that a command allocates in addition to its reply. All clients
     /// share the limit.
     #[inline]
-    pub fn start_memory_meter(&self, sender: RequestOrigin) -> MeteredMemory<'_> {
+    pub fn start_memory_meter(&self, sender: RequestOrigin) -> MemoryMeter<'_> {
         self.memory.start_meter(self.clients_memory(sender))
     }
 
     /// Returns a guard for explicitly charging memory against the `maxmemory-clients` limit.
     #[inline]
-    pub fn start_memory_charge(&self, sender: RequestOrigin) -> MemoryCharge<'_> {
-        self.memory.charge(self.clients_memory(sender))
+    pub fn new_memory_charge(&self, sender: RequestOrigin) -> MemoryCharge<'_> {
+        self.memory.new_charge(self.clients_memory(sender))
     }
 
     /// Returns how many bytes of writes may be queued for the log, which is a quarter of the client
     /// memory budget.
-    pub fn memory_for_writes(&self) -> usize {
+    pub fn max_queued_write_bytes(&self) -> usize {
         self.memory.budget(self.config.hot_settings().max_client_memory()).limit / 4
     }
 
@@ -252,23 +252,23 @@ impl Data {
         term.is_some_and(|term| state.begin_term(term) == TermReadiness::Ready)
     }
 
-    /// Returns the number of key lock changes [announced](Data::announce_lock_change) so far.
+    /// Returns the number of key lock changes [announced](Data::notify_lock_waiters) so far.
     #[inline]
     pub fn lock_change_count(&self) -> u64 {
         self.lock_changes.load(Ordering::Acquire)
     }
 
     /// Wakes the commands that are waiting for other commands to release their keys.
-    pub fn announce_lock_change(&self) {
+    pub fn notify_lock_waiters(&self) {
         self.lock_changes.fetch_add(1, Ordering::Release);
         self.host.wake_workers();
     }
 
     /// Marks a queue as busy while the caller has all of its keys locked. Until the lock is
     /// released, commands that need it fail instead of waiting.
-    pub fn declare_busy(&self, queue_id: QueueId) {
-        self.write_queues.get(queue_id).lock().locks().declare_busy();
-        self.announce_lock_change();
+    pub fn mark_queue_busy(&self, queue_id: QueueId) {
+        self.write_queues.get(queue_id).lock().locks().mark_held_by_busy_script();
+        self.notify_lock_waiters();
     }
 
     /// Runs `work` while all keys are [locked](WriteLock).
@@ -280,13 +280,13 @@ impl Data {
         &self,
         work: impl FnOnce() -> Result<R, CommandError>,
     ) -> Result<R, CommandError> {
-        let _lock = WriteLock::acquire(self, self.write_queues.queue_ids(), Locked::All)?;
+        let _lock = WriteLock::acquire(self, self.write_queues.queue_ids(), LockedKeySet::All)?;
         work()
     }
 
     /// Unlocks a queue that a non-worker thread has written to, and asks a worker to serve any
     /// clients blocked on the written keys.
-    pub(crate) fn unlock_and_wake_blocked(&self, mut state: MutexGuard<'_, QueueState>) {
+    pub(crate) fn unlock_and_wake_clients(&self, mut state: MutexGuard<'_, QueueState>) {
         let queue_id = state.queue_id();
         let has_written = state.waiters().has_ready_keys();
         drop(state);
@@ -301,25 +301,25 @@ impl Data {
     /// # Errors
     /// Fails if the batch was rejected or its outcome is unknown.
     pub fn await_commit(&self, batch: BatchId) -> Result<(), BatchError> {
-        let outcomes = self.write_queues.get(batch.queue_id).outcomes();
-        let mut last_lease = clock::monotonic();
+        let outcomes = self.write_queues.get(batch.queue_id).batch_outcomes();
+        let mut last_lease = clock::monotonic_now();
         let queue = self.write_queues.get(batch.queue_id);
         drop(queue.lock_when(|_| {
             COMMIT_POLLS.with(|polls| polls.fetch_add(1, Ordering::Relaxed));
             let is_lost = self.cluster().is_some_and(|cluster| {
-                let now = clock::monotonic();
+                let now = clock::monotonic_now();
                 if cluster.leased_term(batch.queue_id.shard()).is_some() {
                     last_lease = now;
                 }
                 now.saturating_sub(last_lease) >= cluster.commit_timeout()
             });
-            is_lost || outcomes.last_completed() >= batch.number
+            is_lost || outcomes.last_completed_batch() >= batch.number
         }));
-        if outcomes.last_completed() < batch.number {
+        if outcomes.last_completed_batch() < batch.number {
             let why = "no majority of the replicas answers";
             return Err(BatchError::Undecided(why.to_owned()));
         }
-        outcomes.failure(batch.number).map_or(Ok(()), Err)
+        outcomes.batch_error(batch.number).map_or(Ok(()), Err)
     }
 
     /// Waits until `batch` has committed and its queue can accept the next one. Work that proposes
@@ -328,7 +328,7 @@ impl Data {
     ///
     /// # Errors
     /// Returns the error of the batch if it did not commit.
-    pub fn await_turn_after(&self, batch: BatchId) -> Result<(), BatchError> {
+    pub fn await_commit_with_backpressure(&self, batch: BatchId) -> Result<(), BatchError> {
         self.await_commit(batch)?;
         let queue = self.write_queues.get(batch.queue_id);
         drop(queue.lock_when(|state| {
@@ -346,7 +346,7 @@ impl Data {
     /// Returns a counter that keeps increasing while the calling thread waits for a commit. The
     /// watchdog counts this as progress, so that waiting for slow followers is not mistaken for a
     /// stalled thread.
-    pub fn commit_polls_of_this_thread() -> Arc<AtomicU64> {
+    pub fn commit_wait_heartbeat() -> Arc<AtomicU64> {
         COMMIT_POLLS.with(Arc::clone)
     }
 

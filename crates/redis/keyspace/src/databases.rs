@@ -21,7 +21,7 @@ mod swapped;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU16, Ordering};
 
-use aryavarth::{Effect, EntryRef, Keyspace, KeyspaceNumber, KvStore, WriteBatch};
+use aryavarth::{EntryRef, Keyspace, KeyspaceNumber, KvStore, WriteBatch, WriteEffect};
 use aryavarth_topology::{CLUSTERED_DATABASES, Database, ELEMENTS, is_staged};
 use aryavarth_types::elements::{CollectionId, CollectionPart, encode_owner};
 
@@ -63,7 +63,7 @@ impl Databases {
     /// # Errors
     /// Fails if the store cannot create a keyspace.
     pub fn open(store: &KvStore, count: u16) -> Result<Databases, OpenError> {
-        swapped::finish_moves(store)?;
+        swapped::finish_interrupted_moves(store)?;
         // An interrupted dataset replacement may have staged more databases than are configured
         // now.
         let opened = staged_with_keys(store).map(|it| it.unstaged().0 + 1).fold(count, u16::max);
@@ -96,7 +96,7 @@ impl Databases {
             opened => opened?,
         };
         if is_single {
-            swapped::move_to_own_keyspaces(store)?;
+            swapped::restore_keyspace_numbering(store)?;
             keyspaces = open_all(store, CLUSTERED_DATABASES)?;
         }
         let mut numbered = (0..).zip(&keyspaces);
@@ -110,13 +110,13 @@ impl Databases {
         }
         let staged = databases.all().map(Database::staged);
         let staged: Vec<_> = staged.map(|it| (it.keyspace_number(), it.keyspace_name())).collect();
-        store.numbered_keyspaces(&staged, Keyspace::hashed())?;
+        store.keyspaces_with_numbers(&staged, Keyspace::hashed())?;
         databases
             .all()
             .try_for_each(|database| databases.open_staging_keyspace(store, database))?;
         if is_single && !databases.elements.is_empty() {
             // The cluster is being bootstrapped from the store of a standalone server.
-            renamed::copy_to_slots(store, &databases.elements, &databases.keyspaces)?;
+            renamed::copy_elements_to_key_slots(store, &databases.elements, &databases.keyspaces)?;
         }
         Ok(databases)
     }
@@ -128,7 +128,7 @@ impl Databases {
     ) -> Result<Databases, OpenError> {
         let places = (0..).zip(&keyspaces).map(|(place, _)| AtomicU16::new(place)).collect();
         let kind = Keyspace::ordered();
-        let elements = store.numbered_keyspace(ELEMENTS.number, ELEMENTS.name, kind)?;
+        let elements = store.keyspace_with_number(ELEMENTS.number, ELEMENTS.name, kind)?;
         let staged = keyspaces.iter().map(|_| OnceLock::new()).collect();
         let databases = Databases { keyspaces: keyspaces.into(), places, staged, elements, count };
         for database in staged_with_keys(store) {
@@ -149,7 +149,7 @@ impl Databases {
     ) -> aryavarth::Result<()> {
         let number = database.staged().keyspace_number();
         let name = database.staged().keyspace_name();
-        let keyspace = store.numbered_keyspace(number, &name, Keyspace::hashed())?;
+        let keyspace = store.keyspace_with_number(number, &name, Keyspace::hashed())?;
         self.staged[usize::from(database.unstaged().0)].get_or_init(|| keyspace);
         Ok(())
     }
@@ -168,7 +168,7 @@ impl Databases {
     pub fn keyspace_by_number(&self, number: KeyspaceNumber) -> Option<&Keyspace> {
         match is_staged(number) {
             true => self.staging_keyspace(Database(number.0)),
-            false => Some(self.keyspace(self.database_of_keyspace(number)?)),
+            false => Some(self.keyspace(self.database_for_keyspace(number)?)),
         }
     }
 
@@ -207,7 +207,7 @@ impl Databases {
     }
 
     /// Returns the database that is currently backed by the given keyspace.
-    pub fn database_of_keyspace(&self, number: KeyspaceNumber) -> Option<Database> {
+    pub fn database_for_keyspace(&self, number: KeyspaceNumber) -> Option<Database> {
         self.all().find(|database| self.keyspace(*database).number() == number)
     }
 
@@ -236,7 +236,7 @@ pub fn copy_entry(entry: &EntryRef<'_>, to: KeyspaceNumber, batch: &mut WriteBat
             .in_keyspace(ELEMENTS.number)
             .set(id.element_key(CollectionPart::Owner, &[]), encode_owner(to, key));
     }
-    batch.in_keyspace(to).push(key, Effect::Set { value, tag, expires_at });
+    batch.in_keyspace(to).push(key, WriteEffect::Set { value, tag, expires_at });
 }
 
 /// Opens the keyspaces of the first `count` databases, using the keyspace numbers that a cluster
@@ -244,12 +244,12 @@ pub fn copy_entry(entry: &EntryRef<'_>, to: KeyspaceNumber, batch: &mut WriteBat
 fn open_all(store: &KvStore, count: u16) -> aryavarth::Result<Vec<Keyspace>> {
     let databases = (0..count).map(Database);
     let wanted = databases.map(|it| (it.keyspace_number(), it.keyspace_name()));
-    store.numbered_keyspaces(&wanted.collect::<Vec<_>>(), Keyspace::hashed())
+    store.keyspaces_with_numbers(&wanted.collect::<Vec<_>>(), Keyspace::hashed())
 }
 
 fn staged_with_keys(store: &KvStore) -> impl Iterator<Item = Database> {
     let keyspaces = store.keyspaces().into_iter().filter(|it| it.len > 0);
-    keyspaces.filter_map(|it| Database::staged_with_name(&it.name))
+    keyspaces.filter_map(|it| Database::from_staged_keyspace_name(&it.name))
 }
 
 #[cfg(test)]
@@ -267,7 +267,7 @@ mod tests {
         databases.keyspace(Database(1)).set("a", "1").unwrap();
         databases.swap(&store, Database(0), Database(1)).unwrap();
         assert_eq!(keys(&databases), [1, 0, 0]);
-        assert_eq!(databases.database_of_keyspace(KeyspaceNumber(1)), Some(Database(0)));
+        assert_eq!(databases.database_for_keyspace(KeyspaceNumber(1)), Some(Database(0)));
         assert_eq!(keys(&Databases::open(&store, 3).unwrap()), [1, 0, 0]);
         databases.swap(&store, Database(1), Database(0)).unwrap();
         assert_eq!(keys(&databases), [0, 1, 0]);

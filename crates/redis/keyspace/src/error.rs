@@ -105,7 +105,7 @@ impl From<HyperLogLogError> for CommandError {
 
 impl From<PatternTooComplex> for CommandError {
     fn from(error: PatternTooComplex) -> CommandError {
-        CommandError::from_reason(error).into_limit()
+        CommandError::from_reason(error).into_limit_error()
     }
 }
 
@@ -135,7 +135,7 @@ impl CommandError {
 
     /// Converts this error into a [limit](CommandError::Limit) error with the same message.
     #[must_use]
-    pub fn into_limit(self) -> CommandError {
+    pub fn into_limit_error(self) -> CommandError {
         CommandError::Limit(self.to_string().into())
     }
 
@@ -158,7 +158,7 @@ impl CommandError {
 
     /// Returns whether the command had no effect and is safe to retry. This cannot be inferred from
     /// the message, because a script can return any error text after it has written.
-    pub fn may_retry(&self) -> bool {
+    pub fn is_retryable(&self) -> bool {
         matches!(
             self,
             CommandError::Retry(_)
@@ -222,7 +222,7 @@ pub const INDEX_FULL: CommandError = CommandError::text(
 
 /// The error returned for commands that add data when the store's in-memory files have filled the
 /// available memory.
-pub const FILES_FILL_MEMORY: CommandError = CommandError::text(
+pub const IN_MEMORY_STORAGE_FULL: CommandError = CommandError::text(
     "OOM command not allowed when used memory > the memory of the server: its files are in memory. \
      Delete keys, or give the server more memory or a disk with free space.",
 );
@@ -237,13 +237,13 @@ pub const NO_MEMORY_TEXT: &str =
 pub const DISCONNECTED: CommandError = CommandError::limit("ERR client disconnected");
 
 /// The error sent to another node in place of a reply that is too long.
-pub const LONG_REPLY: CommandError = CommandError::text(
+pub const REPLY_TOO_LONG: CommandError = CommandError::text(
     "ERR The reply is longer than client-output-buffer-limit or the memory of all clients allows",
 );
 
 /// The error that replaces an oversized reply to a write. The write is rolled back, because a
 /// popped element would otherwise be lost with the reply.
-pub const LONG_REPLY_OF_WRITE: CommandError = CommandError::limit(
+pub const WRITE_REPLY_TOO_LONG: CommandError = CommandError::limit(
     "ERR The reply is longer than client-output-buffer-limit or maxmemory-clients allows; nothing \
      was written",
 );

@@ -39,7 +39,7 @@ impl Fieldset {
 
     /// Pairs each field with its value. `values` must be in the order in which the fields were
     /// prepared. Returns `None` if the counts differ.
-    pub fn with_values<'a>(
+    pub fn zip_with_values<'a>(
         &'a self,
         values: Args<'a>,
     ) -> Option<impl Iterator<Item = (&'a [u8], &'a [u8])>> {
@@ -105,10 +105,10 @@ mod tests {
     fn values_belong_to_the_fields_in_the_order_of_the_request() {
         let fieldset = fieldset(&["long", "b", "a", ""]).unwrap();
         let values = OwnedRequest::from_arguments([&b"1"[..], b"2", b"3", b"4"]);
-        let pairs: Vec<_> = fieldset.with_values(values.args()).unwrap().collect();
+        let pairs: Vec<_> = fieldset.zip_with_values(values.args()).unwrap().collect();
         let expected = [("", "4"), ("a", "3"), ("b", "2"), ("long", "1")];
         assert_eq!(pairs, expected.map(|(name, value)| (name.as_bytes(), value.as_bytes())));
-        assert!(fieldset.with_values(values.args().starting_at(1)).is_none());
+        assert!(fieldset.zip_with_values(values.args().starting_at(1)).is_none());
     }
 
     #[test]

@@ -42,10 +42,10 @@ pub mod sweep;
 pub mod testing;
 pub mod write_lock;
 
-pub use self::caller::{Caller, ClientFlags, LookupCounters, RequestOrigin};
+pub use self::caller::{CallerState, ClientFlags, LookupCounters, RequestOrigin};
 pub use self::cluster::{Cluster, RecordsLock};
 pub use self::data::{Data, DataComponents};
 pub use self::handles::context::Context;
 pub use self::host::Host;
-pub use self::scope::ReadFrom;
+pub use self::scope::ReadPreference;
 pub use self::shutdown::Shutdown;

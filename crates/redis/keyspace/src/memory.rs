@@ -3,9 +3,9 @@
 //!
 //! | type | what it counts | used for |
 //! |---|---|---|
-//! | [`MeteredMemory`] | allocations measured on one thread | a running command or search |
+//! | [`MemoryMeter`] | allocations measured on one thread | a running command or search |
 //! | [`MemoryCharge`] | amounts declared by its owner | a request's writes; tasks that move between threads |
-//! | [`HeldMemory`] | a fixed amount | memory that outlives its command |
+//! | [`OwnedMemoryCharge`] | a fixed amount | memory that outlives its command |
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -28,12 +28,12 @@ const DEMAND_PART: u64 = 6;
 #[derive(Debug)]
 pub struct ClientMemory {
     total: AtomicUsize,
-    /// The highest total since the last call to [`take_peak`](ClientMemory::take_peak).
+    /// The highest total since the last call to [`take_peak_bytes`](ClientMemory::take_peak_bytes).
     peak: AtomicUsize,
     /// The limit in bytes that applies when `maxmemory-clients` is not set.
     default_limit: AtomicUsize,
     /// The highest total that clients have requested since the last call to
-    /// [`take_demand`](ClientMemory::take_demand).
+    /// [`take_peak_requested_bytes`](ClientMemory::take_peak_requested_bytes).
     demand: AtomicUsize,
     usable: u64,
 }
@@ -58,7 +58,7 @@ impl ClientMemory {
 
     /// Returns the highest total that clients have asked for since the last call, in bytes. This
     /// includes refused commands, unless they are too large to make room for.
-    pub fn take_demand(&self) -> u64 {
+    pub fn take_peak_requested_bytes(&self) -> u64 {
         self.demand.swap(0, Ordering::Relaxed) as u64
     }
 
@@ -86,9 +86,9 @@ impl ClientMemory {
     }
 
     /// Returns the memory limit for one item read from a file or a replication source. See
-    /// [`memory_for_input`].
+    /// [`input_memory_limit`].
     pub(crate) fn input_limit(&self) -> u64 {
-        memory_for_input(self.usable)
+        input_memory_limit(self.usable)
     }
 
     /// Returns the shared budget to which replies are charged. `limit` is the value of
@@ -100,21 +100,21 @@ impl ClientMemory {
 
     /// Returns a guard for charging memory that a command uses in addition to its reply. `limit` is
     /// the value of `maxmemory-clients`.
-    pub fn charge(&self, limit: Option<usize>) -> MemoryCharge<'_> {
+    pub fn new_charge(&self, limit: Option<usize>) -> MemoryCharge<'_> {
         MemoryCharge { memory: self, budget: self.budget(limit), taken: 0, left: UNCHARGED_BYTES }
     }
 
     /// Starts measuring a command's allocations on this thread. `limit` is the value of
     /// `maxmemory-clients`.
     #[inline]
-    pub fn start_meter(&self, limit: Option<usize>) -> MeteredMemory<'_> {
-        MeteredMemory { charge: self.charge(limit), meter: HeapMeter::start(), covered: 0 }
+    pub fn start_meter(&self, limit: Option<usize>) -> MemoryMeter<'_> {
+        MemoryMeter { charge: self.new_charge(limit), meter: HeapMeter::start(), covered: 0 }
     }
 
     /// Adds `bytes` to the total until the returned guard is dropped.
-    pub fn hold(self: &Arc<Self>, bytes: usize) -> HeldMemory {
+    pub fn charge_owned(self: &Arc<Self>, bytes: usize) -> OwnedMemoryCharge {
         self.update_usage(0, bytes);
-        HeldMemory { memory: Arc::clone(self), bytes }
+        OwnedMemoryCharge { memory: Arc::clone(self), bytes }
     }
 
     /// Releases a reply's charge, because its buffer is accounted to the client from now on.
@@ -143,19 +143,19 @@ impl ClientMemory {
     }
 
     /// Returns the highest total since the previous call, in bytes.
-    pub fn take_peak(&self) -> usize {
+    pub fn take_peak_bytes(&self) -> usize {
         self.peak.swap(0, Ordering::Relaxed).max(self.total_bytes())
     }
 }
 
 /// A guard for memory that still counts towards the client total after its command has finished.
 #[derive(Debug)]
-pub struct HeldMemory {
+pub struct OwnedMemoryCharge {
     memory: Arc<ClientMemory>,
     bytes: usize,
 }
 
-impl Drop for HeldMemory {
+impl Drop for OwnedMemoryCharge {
     fn drop(&mut self) {
         self.memory.update_usage(self.bytes, 0);
     }
@@ -241,14 +241,14 @@ impl Drop for MemoryCharge<'_> {
 /// Measures the memory that a command allocates, excluding its reply. The peak stays charged until
 /// the command finishes.
 #[derive(Debug)]
-pub struct MeteredMemory<'m> {
+pub struct MemoryMeter<'m> {
     charge: MemoryCharge<'m>,
     meter: HeapMeter,
     /// The highest usage in bytes that has been approved so far, whether charged or free.
     covered: usize,
 }
 
-impl MeteredMemory<'_> {
+impl MemoryMeter<'_> {
     /// Returns the bytes that the command has allocated and not yet freed.
     #[inline]
     pub fn used_bytes(&mut self) -> usize {
@@ -263,7 +263,7 @@ impl MeteredMemory<'_> {
         self.reserve_total(total)
     }
 
-    /// Like [`reserve`](MeteredMemory::reserve), but takes the `total` number of bytes that the
+    /// Like [`reserve`](MemoryMeter::reserve), but takes the `total` number of bytes that the
     /// command will use.
     #[inline]
     pub fn reserve_total(&mut self, total: usize) -> bool {
@@ -303,10 +303,10 @@ impl MeteredMemory<'_> {
     /// Returns a second handle to this meter, for a closure that cannot borrow `self`.
     #[inline]
     pub fn split_off(&self) -> Self {
-        MeteredMemory { charge: MemoryCharge { taken: 0, ..self.charge }, ..*self }
+        MemoryMeter { charge: MemoryCharge { taken: 0, ..self.charge }, ..*self }
     }
 
-    /// Merges a handle created by [`split_off`](MeteredMemory::split_off) back into this one.
+    /// Merges a handle created by [`split_off`](MemoryMeter::split_off) back into this one.
     #[inline]
     pub fn merge(&mut self, mut other: Self) {
         self.charge.taken += std::mem::take(&mut other.charge.taken);
@@ -319,6 +319,6 @@ impl MeteredMemory<'_> {
 /// Returns the memory limit in bytes for one value, command or transaction read from a file or a
 /// replication source. Such input is exempt from client limits. This limit leaves room for at least
 /// two more copies of it.
-pub fn memory_for_input(usable: u64) -> u64 {
+pub fn input_memory_limit(usable: u64) -> u64 {
     usable / 3
 }

@@ -13,7 +13,7 @@ pub fn random() -> u64 {
     // provides no randomness.
     match getrandom::fill(&mut bytes) {
         Ok(()) => u64::from_ne_bytes(bytes),
-        Err(_) => aryavarth_base::clock::monotonic().as_nanos() as u64,
+        Err(_) => aryavarth_base::clock::monotonic_now().as_nanos() as u64,
     }
 }
 

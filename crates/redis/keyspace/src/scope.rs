@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use aryavarth::{Keyspace, KeyspaceNumber};
 use aryavarth_topology::{ShardId, ShardMap, Sharding, Slot, hash_tag, reserved};
-use aryavarth_types::glob::{self, Prefix};
+use aryavarth_types::glob::{self, LiteralPrefix};
 use xxhash_rust::xxh3::Xxh3Default;
 
 use crate::Data;
@@ -30,17 +30,17 @@ pub const NEEDS_ALL_SHARDS: CommandError = CommandError::limit(
 
 /// Returns a key in the same hash slot as all keys that match `pattern`, or `None` if their slots
 /// may differ.
-pub(crate) fn key_with_slot_of(pattern: &[u8]) -> Option<&[u8]> {
-    match glob::prefix(pattern) {
-        Prefix::Exact(key) => Some(key),
-        Prefix::Opens(start) if hash_tag(start).len() < start.len() => Some(start),
-        Prefix::Opens(_) | Prefix::Every => None,
+pub(crate) fn routing_key_for_pattern(pattern: &[u8]) -> Option<&[u8]> {
+    match glob::literal_prefix(pattern) {
+        LiteralPrefix::Exact(key) => Some(key),
+        LiteralPrefix::Opens(start) if hash_tag(start).len() < start.len() => Some(start),
+        LiteralPrefix::Opens(_) | LiteralPrefix::Every => None,
     }
 }
 
 /// Which replicas may answer a client's reads, in a cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum ReadFrom {
+pub enum ReadPreference {
     #[default]
     Leader,
     /// The replica on the client's own node, selected by `replica-reads = "local"` rather than by
@@ -80,14 +80,14 @@ impl ShardSubset {
 
 impl KeyScope {
     /// Returns the keys that a command covers, given its client's read preference.
-    pub fn for_reads(data: &Data, reads: ReadFrom) -> KeyScope {
+    pub fn for_reads(data: &Data, reads: ReadPreference) -> KeyScope {
         match reads {
-            ReadFrom::Leader => KeyScope::led_shards(data),
+            ReadPreference::Leader => KeyScope::leader_shards(data),
             // Clients of Redis Cluster send `READONLY` to masters too, where it has no effect.
-            ReadFrom::Replicas { max_staleness: None } if data.is_sharded() => {
-                KeyScope::led_shards(data)
+            ReadPreference::Replicas { max_staleness: None } if data.is_sharded() => {
+                KeyScope::leader_shards(data)
             }
-            ReadFrom::Local | ReadFrom::Replicas { .. } => KeyScope::local_shards(data),
+            ReadPreference::Local | ReadPreference::Replicas { .. } => KeyScope::local_shards(data),
         }
     }
 
@@ -96,7 +96,7 @@ impl KeyScope {
     }
 
     /// Returns the scope of the shards that this node leads and may therefore write to.
-    pub fn led_shards(data: &Data) -> KeyScope {
+    pub fn leader_shards(data: &Data) -> KeyScope {
         KeyScope::by(data, |cluster, shard| cluster.leased_term(shard).is_some())
     }
 
@@ -134,7 +134,7 @@ impl KeyScope {
         let KeyScope::Shards(ShardSubset { map, chosen }) = self else { return None };
         let mut hash = Xxh3Default::new();
         let included = map.shards().filter(|shard| chosen[usize::from(shard.0)]);
-        for slots in included.filter_map(|shard| map.slots_of(shard)) {
+        for slots in included.filter_map(|shard| map.shard_slots(shard)) {
             hash.update(&slots.start().to_be_bytes());
             hash.update(&slots.end().to_be_bytes());
         }
@@ -202,7 +202,7 @@ impl KeyScope {
         let KeyScope::Shards(ShardSubset { map, .. }) = self else { return Ok(own) };
         own += u64::from(keyspace.contains(reserved::TOPOLOGY)?);
         for shard in map.groups() {
-            for key in reserved::keys_of(shard) {
+            for key in reserved::reserved_keys_for_shard(shard) {
                 own += u64::from(keyspace.contains(&key)?);
             }
         }

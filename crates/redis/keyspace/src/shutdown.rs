@@ -31,7 +31,7 @@ impl Shutdown {
     }
 
     /// Waits up to `span` for a shutdown request, and returns whether one was made.
-    pub fn is_requested_within(&self, span: Duration) -> bool {
+    pub fn wait_timeout(&self, span: Duration) -> bool {
         let mut is_requested = self.is_requested.lock();
         self.changed.wait_while_for(&mut is_requested, |is_requested| !*is_requested, span);
         *is_requested

@@ -39,18 +39,18 @@ impl Host for NoHost {
 }
 
 /// A log that commits batches immediately, or rejects them while `refuses` is set.
-pub struct RefusingLog {
+pub struct RejectingLog {
     store: KvStore,
     pub refuses: AtomicBool,
 }
 
-impl RefusingLog {
-    pub fn new(store: KvStore) -> RefusingLog {
-        RefusingLog { store, refuses: AtomicBool::new(false) }
+impl RejectingLog {
+    pub fn new(store: KvStore) -> RejectingLog {
+        RejectingLog { store, refuses: AtomicBool::new(false) }
     }
 }
 
-impl Log for RefusingLog {
+impl Log for RejectingLog {
     fn propose(&self, proposed: &Arc<ProposedBatch>) -> Result<ProposalStatus, BatchError> {
         if self.refuses.load(Ordering::SeqCst) {
             return Err(BatchError::NotLed);
@@ -66,12 +66,12 @@ impl Log for RefusingLog {
 
 /// Creates an empty dataset on a simulated disk, and returns it with the log that `create` builds
 /// for its store.
-pub fn data_with_log<L: Log + 'static>(create: impl FnOnce(KvStore) -> L) -> (Data, Arc<L>) {
-    let (parts, log) = parts_with_log(create);
+pub fn new_test_dataset<L: Log + 'static>(create: impl FnOnce(KvStore) -> L) -> (Data, Arc<L>) {
+    let (parts, log) = new_test_components(create);
     (Data::new(parts, NoHost), log)
 }
 
-pub fn parts_with_log<L: Log + 'static>(
+pub fn new_test_components<L: Log + 'static>(
     create: impl FnOnce(KvStore) -> L,
 ) -> (DataComponents, Arc<L>) {
     let config = Config::default();
@@ -107,7 +107,7 @@ impl Data {
     }
 
     /// Like [`Data::set_limit`], but leaves the eviction thread's settings unchanged.
-    pub fn set_only_limit(&self, limit: Bytes, policy: EvictionPolicy) {
-        self.limit.apply(self, limit, policy);
+    pub fn set_limit_without_eviction(&self, limit: Bytes, policy: EvictionPolicy) {
+        self.limit.set_limit_and_policy(self, limit, policy);
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_types::elements::CollectionId;
-use aryavarth_write_path::{BatchId, Locked, QueueId, QueueIds, QueueState};
+use aryavarth_write_path::{BatchId, LockedKeySet, QueueId, QueueIds, QueueState};
 
 use crate::Data;
 use crate::cluster::{Cluster, RecordsLock};
@@ -30,7 +30,7 @@ const PENDING_WRITES: CommandError =
 pub struct WriteLock<'s> {
     data: &'s Data,
     queue_ids: QueueIds,
-    locked: Arc<Locked>,
+    locked: Arc<LockedKeySet>,
 }
 
 impl WriteLock<'_> {
@@ -41,14 +41,14 @@ impl WriteLock<'_> {
     pub fn acquire(
         data: &Data,
         queue_ids: QueueIds,
-        locked: Locked,
+        locked: LockedKeySet,
     ) -> Result<WriteLock<'_>, CommandError> {
         let lock = WriteLock { data, queue_ids, locked: Arc::new(locked) };
         let queues = || lock.queue_ids.clone().map(|queue_id| data.write_queues.get(queue_id));
         // Request the locks in ascending queue order to avoid deadlocks. This does not block any
         // commands yet.
         for queue in queues() {
-            let mut earlier = queue.lock().locks().request(&lock.locked);
+            let mut earlier = queue.lock().locks().request_lock(&lock.locked);
             earlier.retain(|other| other.overlaps(&lock.locked));
             drop(queue.lock_when(|state| !earlier.iter().any(|it| state.locks().contains(it))));
         }
@@ -56,8 +56,8 @@ impl WriteLock<'_> {
             let mut state = queue.lock_when(|state| state.locks().try_grant(&lock.locked));
             // A failure can be ignored, because the lock holder has not read any of the rejected
             // writes yet.
-            let _ = state.make_room();
-            state.newest_uncommitted()
+            let _ = state.flush_for_large_command();
+            state.newest_uncommitted_batch()
         });
         data.await_batches(&earlier.collect::<Vec<BatchId>>()).map_err(|_| PENDING_WRITES)?;
         Ok(lock)
@@ -75,15 +75,15 @@ impl WriteLock<'_> {
         if bytes < LONG_BATCH {
             return propose(&mut queue.lock());
         }
-        let proposed = queue.with_long_proposal(propose);
-        self.data.announce_lock_change();
+        let proposed = queue.run_slow_proposal(propose);
+        self.data.notify_lock_waiters();
         std::thread::sleep(PAUSE);
         proposed
     }
 
     /// Narrows the lock to the collections in `ids`, so that the sweep may remove any others.
-    pub fn set_collections(&self, queue_id: QueueId, ids: Vec<CollectionId>) {
-        self.data.lock_queue(queue_id).locks().set_collections(&self.locked, ids);
+    pub fn restrict_to_collections(&self, queue_id: QueueId, ids: Vec<CollectionId>) {
+        self.data.lock_queue(queue_id).locks().set_locked_collections(&self.locked, ids);
     }
 
     /// Protects a new collection from garbage collection until its key has been written.
@@ -99,15 +99,15 @@ impl Drop for WriteLock<'_> {
         for queue in queues.clone() {
             let mut state = queue.lock();
             is_awaited |= state.locks().release(&self.locked);
-            state.waiters().retry_postponed();
+            state.waiters().retry_deferred_keys();
             is_awaited |= state.waiters().has_ready_keys();
-            self.data.unlock_and_wake_blocked(state);
+            self.data.unlock_and_wake_clients(state);
         }
         if is_awaited {
-            self.data.announce_lock_change();
+            self.data.notify_lock_waiters();
             std::thread::sleep(PAUSE);
         }
-        queues.for_each(|queue| queue.remove_lock(&self.locked));
+        queues.for_each(|queue| queue.remove_key_lock(&self.locked));
     }
 }
 
@@ -116,7 +116,7 @@ impl Drop for WriteLock<'_> {
 ///
 /// # Errors
 /// Fails if the lock cannot be acquired in time, for example during a snapshot.
-pub fn lock_records(
+pub fn acquire_apply_lock(
     cluster: Option<&dyn Cluster>,
     queue_id: QueueId,
 ) -> Result<RecordsLock, CommandError> {

@@ -22,7 +22,7 @@ use mlua::ffi::{self, lua_CFunction, lua_State};
 use mlua::{Function, LightUserData, Lua, Table};
 
 use crate::convert::push_reply;
-use crate::guards::{BYTES_COPIED_PER_STEP, raise_lua_error, shared};
+use crate::guards::{BYTES_COPIED_PER_STEP, raise_lua_error, script_state_from_upvalue};
 use crate::host::Host;
 use crate::number;
 use crate::redis::{STOPPED, ScriptState};
@@ -82,7 +82,7 @@ unsafe extern "C-unwind" fn call_and_catch(state: *mut lua_State) -> c_int {
 unsafe extern "C-unwind" fn check_permission(state: *mut lua_State) -> c_int {
     // SAFETY: Lua calls this function with a valid state and the upvalue set by `install`.
     unsafe {
-        let shared = shared(state, SHARED);
+        let shared = script_state_from_upvalue(state, SHARED);
         let answer = call_host(state, shared, |host, words| host.may_run(words));
         if shared.charge_work(STEPS_PER_CALL) {
             return raise_lua_error(state, STOPPED);
@@ -108,7 +108,7 @@ unsafe fn run_command(state: *mut lua_State) -> bool {
     // SAFETY: the caller guarantees that `state` is running a C function with the upvalue set by
     // `install`.
     unsafe {
-        let shared = shared(state, SHARED);
+        let shared = script_state_from_upvalue(state, SHARED);
         let protocol = shared.protocol.get();
         let outcome = call_host(state, shared, |host, words| {
             let most = shared.memory.max_buffer_size();
@@ -187,7 +187,7 @@ unsafe fn read_arguments(
                     if bytes > most {
                         return Err(TOO_LONG);
                     }
-                    words.push([text, b""]);
+                    words.push_concatenated([text, b""]);
                 }
                 ffi::LUA_TNUMBER => push_number(words, ffi::lua_tonumber(state, index)),
                 _ => return Err(WRONG_TYPE),
@@ -199,8 +199,8 @@ unsafe fn read_arguments(
 
 fn push_number(words: &mut OwnedRequest, number: f64) {
     match number::as_whole_number(number) {
-        Some(whole) => words.push([IntegerText::from_i64(whole).as_bytes(), b""]),
-        None => words.push([number::format_as_argument(number).as_bytes(), b""]),
+        Some(whole) => words.push_concatenated([IntegerText::from_i64(whole).as_bytes(), b""]),
+        None => words.push_concatenated([number::format_as_argument(number).as_bytes(), b""]),
     }
 }
 

@@ -35,7 +35,7 @@ const TOO_DEEP: &CStr = c"a reply is nested too deeply";
 pub(crate) const ALREADY_COUNTED_FIELD: &CStr = c"ignore_error_stats_update";
 
 /// Normalizes an error message so that it starts with an error code, adding `ERR` if it has none.
-pub(crate) fn error_text(text: &str) -> String {
+pub(crate) fn ensure_error_code(text: &str) -> String {
     let text = text.strip_prefix('-').unwrap_or(text).trim_matches(['\r', '\n']);
     if text.contains(' ') { text.to_owned() } else { format!("ERR {text}") }
 }
@@ -59,7 +59,7 @@ unsafe fn push_next(state: *mut lua_State, rest: &mut &[u8], protocol: Protocol)
     // destructor. Each new table is on the stack directly below the fields and elements being added
     // to it.
     unsafe {
-        let Some(part) = ReplyToken::take(rest) else {
+        let Some(part) = ReplyToken::parse_next(rest) else {
             raise_lua_error(state, c"a command has no valid reply");
             return;
         };
@@ -309,9 +309,9 @@ impl<'w, 'r> ReplyWriter<'w, 'r> {
                 count += 1;
             }
             if is_map {
-                self.reply.map(count);
+                self.reply.map_header(count);
             } else {
-                self.reply.set(count);
+                self.reply.set_header(count);
             }
             ffi::lua_pushnil(self.state);
             while ffi::lua_next(self.state, table) != 0 {
@@ -350,7 +350,7 @@ impl<'w, 'r> ReplyWriter<'w, 'r> {
                 count += 1;
             }
             ffi::lua_settop(self.state, top);
-            self.reply.array(count as usize);
+            self.reply.array_header(count as usize);
             for index in 1..=count {
                 ffi::lua_rawgeti(self.state, table, index);
                 self.write(top + 1, depth)?;

@@ -29,7 +29,7 @@ use std::rc::Rc;
 use mlua::ffi::{self, lua_CFunction, lua_State};
 use mlua::{Function, LightUserData, Lua, Value};
 
-use crate::memory::{self, CHECK_INTERVAL, NO_MEMORY, RejectionPolicy};
+use crate::memory::{self, AllocationRejectionPolicy, CHECK_INTERVAL, NO_MEMORY};
 use crate::redis::{STOPPED, ScriptState, WORK_INTERVAL};
 
 /// Work steps charged for resuming a coroutine. A short coroutine can finish before the
@@ -79,7 +79,10 @@ pub(crate) fn wrap_with_guard(
 /// # Safety
 /// That upvalue of the running function must point to the shared state of an interpreter that is
 /// still alive.
-pub(crate) unsafe fn shared<'s>(state: *mut lua_State, upvalue: c_int) -> &'s ScriptState {
+pub(crate) unsafe fn script_state_from_upvalue<'s>(
+    state: *mut lua_State,
+    upvalue: c_int,
+) -> &'s ScriptState {
     // SAFETY: the caller guarantees that the upvalue points to a live `ScriptState`, which is never
     // borrowed mutably.
     unsafe { &*ffi::lua_touserdata(state, upvalue).cast::<ScriptState>() }
@@ -107,10 +110,10 @@ unsafe extern "C-unwind" fn check(state: *mut lua_State, _: *mut ffi::lua_Debug)
         if shared.charge_instructions(ffi::lua_gethookcount(state) as usize) {
             raise_lua_error(state, STOPPED);
         }
-        if shared.memory.is_collection_due() {
-            shared.memory.run_collection(|| ffi::lua_gc(state, ffi::LUA_GCCOLLECT, 0));
+        if shared.memory.is_gc_due() {
+            shared.memory.run_gc(|| ffi::lua_gc(state, ffi::LUA_GCCOLLECT, 0));
         }
-        if shared.memory.is_exceeded() {
+        if shared.memory.is_over_limit() {
             raise_lua_error(state, NO_MEMORY);
         }
         shared.memory.set_running_thread(state);
@@ -129,11 +132,11 @@ pub(crate) unsafe fn raise_lua_error(state: *mut lua_State, why: &CStr) -> c_int
 /// Charges `steps` of work to the script, and raises a Lua error if the script must stop.
 ///
 /// # Safety
-/// The requirements of [`shared`] and [`raise_lua_error`] apply.
+/// The requirements of [`script_state_from_upvalue`] and [`raise_lua_error`] apply.
 pub(crate) unsafe fn charge_steps(state: *mut lua_State, upvalue: c_int, steps: usize) {
     // SAFETY: the caller upholds the requirements of `shared` and `raise_lua_error`.
     unsafe {
-        if shared(state, upvalue).charge_work(steps) {
+        if script_state_from_upvalue(state, upvalue).charge_work(steps) {
             raise_lua_error(state, STOPPED);
         }
     }
@@ -147,7 +150,12 @@ pub(crate) unsafe fn charge_steps(state: *mut lua_State, upvalue: c_int, steps: 
 pub(crate) unsafe fn charge_call(state: *mut lua_State) {
     // SAFETY: the caller is a guard, so the `SHARED` upvalue points to the shared state.
     unsafe {
-        charge_steps(state, SHARED, WORK_INTERVAL / shared(state, SHARED).memory.check_interval())
+        charge_steps(
+            state,
+            SHARED,
+            WORK_INTERVAL
+                / script_state_from_upvalue(state, SHARED).memory.instructions_per_check(),
+        )
     }
 }
 
@@ -176,16 +184,16 @@ pub(crate) unsafe extern "C-unwind" fn call_and_propagate_stop(state: *mut lua_S
         let results = call(state, ORIGINAL);
         // An error may have propagated out of a coroutine, so record that this Lua thread is
         // running again.
-        shared(state, SHARED).memory.set_running_thread(state);
+        script_state_from_upvalue(state, SHARED).memory.set_running_thread(state);
         let has_failed = results == 2 && ffi::lua_toboolean(state, -2) == 0;
-        if has_failed && shared(state, SHARED).is_stopped() {
+        if has_failed && script_state_from_upvalue(state, SHARED).is_stopped() {
             ffi::lua_error(state);
         }
         // Collect the garbage left by the failed call, so that a script that catches an
         // out-of-memory error can continue.
-        let memory = &shared(state, SHARED).memory;
+        let memory = &script_state_from_upvalue(state, SHARED).memory;
         if has_failed && memory.is_nearly_full() && is_out_of_memory_error(state) {
-            memory.run_collection(|| ffi::lua_gc(state, ffi::LUA_GCCOLLECT, 0));
+            memory.run_gc(|| ffi::lua_gc(state, ffi::LUA_GCCOLLECT, 0));
             charge_steps(state, SHARED, WORK_INTERVAL);
         }
         results
@@ -232,14 +240,14 @@ unsafe fn enter(state: *mut lua_State, index: c_int, upvalue: c_int) {
         }
         // Growing the stack must not fail, because Lua would raise the error inside the coroutine,
         // where nothing can catch it yet.
-        let memory = &shared(state, upvalue).memory;
+        let memory = &script_state_from_upvalue(state, upvalue).memory;
         let grow = || ffi::lua_checkstack(coroutine, ffi::lua_gettop(state));
-        if !memory.is_exceeded()
-            && memory.with_rejection_policy(RejectionPolicy::Nothing, grow) == 0
+        if !memory.is_over_limit()
+            && memory.with_rejection_policy(AllocationRejectionPolicy::Nothing, grow) == 0
         {
             raise_lua_error(state, c"too many arguments to resume");
         }
-        if memory.is_exceeded() {
+        if memory.is_over_limit() {
             raise_lua_error(state, NO_MEMORY);
         }
         memory.set_running_thread(coroutine);
@@ -270,7 +278,7 @@ unsafe extern "C-unwind" fn resume_wrapped(state: *mut lua_State) -> c_int {
         charge_steps(state, shared_state, STEPS_PER_RESUME);
         enter(state, ffi::lua_upvalueindex(1), shared_state);
         let results = call(state, ffi::lua_upvalueindex(2));
-        shared(state, shared_state).memory.set_running_thread(state);
+        script_state_from_upvalue(state, shared_state).memory.set_running_thread(state);
         results
     }
 }
@@ -341,7 +349,7 @@ pub(crate) unsafe extern "C-unwind" fn guarded_loadstring(state: *mut lua_State)
     unsafe {
         let mut length = 0;
         ffi::luaL_checklstring(state, 1, &mut length);
-        let shared = shared(state, SHARED);
+        let shared = script_state_from_upvalue(state, SHARED);
         if shared.memory.exceeds_allocation_limit(length.saturating_mul(COMPILE_COST_FACTOR)) {
             shared.stop();
         }
@@ -365,20 +373,20 @@ pub(crate) unsafe extern "C-unwind" fn guarded_rawset(state: *mut lua_State) -> 
 /// first argument. A table without a metatable is ignored, because every sandbox table has one.
 ///
 /// # Safety
-/// The requirements of [`shared`] apply, and the stack must have a free slot.
+/// The requirements of [`script_state_from_upvalue`] apply, and the stack must have a free slot.
 unsafe fn record_raw_write(state: *mut lua_State) {
     // SAFETY: the caller guarantees the `SHARED` upvalue and a free stack slot for the metatable.
     unsafe {
         if ffi::lua_getmetatable(state, 1) != 0 {
             ffi::lua_settop(state, -2);
-            shared(state, SHARED).has_written_raw.set(true);
+            script_state_from_upvalue(state, SHARED).has_written_raw.set(true);
         }
     }
 }
 
 /// Guard for `table.insert(list, [position,] value)`, which charges for shifting the elements after
 /// `position`.
-pub(crate) unsafe extern "C-unwind" fn insert(state: *mut lua_State) -> c_int {
+pub(crate) unsafe extern "C-unwind" fn guarded_table_insert(state: *mut lua_State) -> c_int {
     // SAFETY: Lua calls this guard with the upvalues set by `wrap_with_guard`, and no local needs
     // dropping if a Lua error is raised.
     unsafe {
@@ -397,7 +405,7 @@ pub(crate) unsafe extern "C-unwind" fn insert(state: *mut lua_State) -> c_int {
 
 /// Guard for `table.remove(list, [position])`, which charges for shifting the elements after
 /// `position`.
-pub(crate) unsafe extern "C-unwind" fn remove(state: *mut lua_State) -> c_int {
+pub(crate) unsafe extern "C-unwind" fn guarded_table_remove(state: *mut lua_State) -> c_int {
     // SAFETY: Lua calls this guard with the upvalues set by `wrap_with_guard`, and no local needs
     // dropping if a Lua error is raised.
     unsafe {
@@ -422,7 +430,10 @@ unsafe fn count_moved(state: *mut lua_State, position: i64) {
         let moved = usize::try_from(ffi::lua_objlen(state, 1) as i64 - position).unwrap_or(0);
         // Reject very sparse lists. A table with just the 31 keys 1, 2, 4, … has a length of a
         // billion, and the shift cannot be interrupted.
-        if moved > MOVED_GAPS + shared(state, SHARED).memory.used_bytes() / ELEMENT_SIZE {
+        if moved
+            > MOVED_GAPS
+                + script_state_from_upvalue(state, SHARED).memory.used_bytes() / ELEMENT_SIZE
+        {
             raise_lua_error(state, c"the list has too many gaps");
         }
         charge_steps(state, SHARED, moved);
@@ -464,7 +475,8 @@ pub(crate) unsafe extern "C-unwind" fn guarded_sort(state: *mut lua_State) -> c_
         ffi::luaL_checktype(state, 1, ffi::LUA_TTABLE);
         let has_comparator = ffi::lua_isnoneornil(state, 2) == 0;
         let takes_long = ffi::lua_objlen(state, 1) > MAX_UNCHARGED_SORT_LEN
-            || shared(state, SHARED).memory.check_interval() < CHECK_INTERVAL;
+            || script_state_from_upvalue(state, SHARED).memory.instructions_per_check()
+                < CHECK_INTERVAL;
         if ffi::lua_iscfunction(state, 2) != 0 || (!has_comparator && takes_long) {
             count_callback(state);
         }

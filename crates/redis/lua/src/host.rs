@@ -5,7 +5,7 @@ use std::ptr::NonNull;
 
 use aryavarth_resp::{OwnedRequest, Reply};
 
-use crate::random::Random;
+use crate::random::ScriptRng;
 
 /// Executes commands on behalf of a script, and decides how long the script may run.
 pub trait Host {
@@ -33,7 +33,7 @@ pub trait Host {
     fn longest_block(&self) -> usize;
 
     /// Returns the random number generator used by `math.random`.
-    fn random(&self) -> &Random;
+    fn random(&self) -> &ScriptRng;
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,7 +68,7 @@ impl Drop for ClearSlotGuard<'_> {
 
 impl HostSlot {
     /// Stores `host` in the slot for the duration of `run`.
-    pub(crate) fn lend<R>(&self, host: &mut dyn Host, run: impl FnOnce() -> R) -> R {
+    pub(crate) fn set_scoped<R>(&self, host: &mut dyn Host, run: impl FnOnce() -> R) -> R {
         let host = NonNull::from(host);
         // SAFETY: only the lifetime changes. `ClearSlotGuard` empties the slot before the borrow
         // ends.
@@ -82,9 +82,9 @@ impl HostSlot {
 
     /// Calls `use_host` with the current host. Returns `None` if no script is running or the host
     /// is already in use.
-    pub(crate) fn with<R>(&self, use_host: impl FnOnce(&mut dyn Host) -> R) -> Option<R> {
+    pub(crate) fn with_host<R>(&self, use_host: impl FnOnce(&mut dyn Host) -> R) -> Option<R> {
         let mut host = self.0.take()?;
-        // SAFETY: the slot was full, so `lend` has not returned and still borrows the host. The
+        // SAFETY: the slot was full, so `set_scoped` has not returned and still borrows the host. The
         // slot stays empty during the call, so this is the only reference.
         let result = use_host(unsafe { host.as_mut() });
         self.0.set(Some(host));

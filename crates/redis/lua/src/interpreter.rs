@@ -17,7 +17,7 @@ use crate::native::error_message;
 use crate::redis::{self, ScriptState};
 use crate::run::{RunFailure, Runner, ScriptInput};
 use crate::sandbox::Sandbox;
-use crate::script::{Script, after_first_line};
+use crate::script::{Script, skip_first_line};
 use crate::{allowed, bits, guards, json, msgpack, random, strings, structs};
 
 /// Maximum number of cached compiled scripts. When the cache is full, it is cleared and scripts are
@@ -137,13 +137,13 @@ impl Interpreter {
         })?;
         random::install(&lua, &globals.raw_get("math")?, &shared)?;
         let libraries = vec![
-            ("redis", redis::runtime_table(&lua, &shared)?),
+            ("redis", redis::create_runtime_redis_table(&lua, &shared)?),
             ("cjson", json::create_cjson_table(&lua, &shared.json)?),
             ("cmsgpack", msgpack::create_cmsgpack_table(&lua)?),
             ("struct", structs::create_struct_table(&lua, &shared)?),
             ("bit", bits::create_bit_library(&lua)?),
         ];
-        let loading = redis::load_time_table(&lua, &shared)?;
+        let loading = redis::create_load_time_redis_table(&lua, &shared)?;
         let sandbox = Sandbox::new(&lua, libraries, loading)?;
         let runner = Runner::new(&lua, sandbox.visible_globals(), &handler)?;
         add_ballast(&lua)?;
@@ -185,8 +185,8 @@ impl Interpreter {
 
     /// Returns whether the last script hit its memory limit, even if it caught the resulting error.
     #[inline]
-    pub fn hit_memory_limit(&self) -> bool {
-        self.shared.memory.hit_limit()
+    pub fn was_memory_limit_reached(&self) -> bool {
+        self.shared.memory.was_limit_reached()
     }
 
     /// Compiles a script and caches the result.
@@ -261,7 +261,7 @@ impl Interpreter {
                     Some((source, line)) => format!("{text} script: {name}, on {source}:{line}."),
                     None => text,
                 };
-                match self.shared.memory.hit_limit() {
+                match self.shared.memory.was_limit_reached() {
                     true => RunError::OutOfMemory(text),
                     false => RunError::Raised { text, is_counted },
                 }
@@ -283,7 +283,7 @@ impl Interpreter {
         self.shared.protocol.set(Protocol::Two);
         self.place.set(None);
         self.shared.memory.begin_script(host.longest_block());
-        let outcome = self.shared.host.lend(host, || {
+        let outcome = self.shared.host.set_scoped(host, || {
             // SAFETY: the function is in the registry of `lua`, and no other function is running,
             // because that would require a borrow of the interpreter.
             unsafe { self.runner.run(&self.lua, &self.shared, call, reply) }
@@ -329,7 +329,7 @@ impl Interpreter {
         host: &mut dyn Host,
     ) -> Result<Vec<FunctionInfo>, String> {
         check_length(library.code())?;
-        let chunk = self.lua.load(after_first_line(library.code())).set_name("@user_function");
+        let chunk = self.lua.load(skip_first_line(library.code())).set_name("@user_function");
         let chunk = chunk.set_mode(ChunkMode::Text);
         let chunk = chunk.set_environment(self.sandbox.function_globals().clone());
         let function = chunk.into_function();

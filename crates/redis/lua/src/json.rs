@@ -15,7 +15,7 @@ use mlua::{LightUserData, Lua, Table, Value};
 
 use self::decode::Parser;
 use self::encode::Writer;
-use crate::native::{self, ReturnValues, bad_argument};
+use crate::native::{self, ReturnValues, bad_argument_error};
 use crate::stack::{self, Scalar, Stack, StackSlot};
 
 /// The `cjson` settings that a script can change. They are reset when the script finishes.
@@ -83,7 +83,7 @@ pub(crate) fn create_cjson_table(lua: &Lua, options: &SharedOptions) -> mlua::Re
     library.raw_set("null", null())?;
     library.raw_set("_NAME", "cjson")?;
     library.raw_set("_VERSION", "2.1.0")?;
-    stack::install(lua, &library, &[("encode", encode), ("decode", decode)])?;
+    stack::register_functions(lua, &library, &[("encode", encode), ("decode", decode)])?;
     configure(lua, &library, options)?;
     let all = library.clone();
     let new = native::wrap_native_function(lua, move |lua, _| {
@@ -115,7 +115,7 @@ unsafe extern "C-unwind" fn decode(state: *mut lua_State) -> c_int {
     // if a Lua error is raised.
     let (stack, string) = unsafe { Stack::enter(state) };
     only_argument(stack, "decode");
-    let text = stack.text_argument();
+    let text = stack.first_string_argument();
     if text.len() >= 2 && text[..2].contains(&0) {
         stack.raise_error("JSON parser does not support UTF-16 or UTF-32");
     }
@@ -151,7 +151,7 @@ fn configure(lua: &Lua, library: &Table, options: &SharedOptions) -> mlua::Resul
                 let number = arguments.number(lua, 1, name)?;
                 if !(1.0..=largest as f64).contains(&number) {
                     let why = format!("expected integer between 1 and {largest}");
-                    return Err(bad_argument(1, name, &why));
+                    return Err(bad_argument_error(1, name, &why));
                 }
                 // Cap the depth settings at 1000, because deeper nesting would overflow the stack.
                 let number = if largest > 14 { number.min(1000.0) } else { number };
@@ -192,7 +192,7 @@ fn configure(lua: &Lua, library: &Table, options: &SharedOptions) -> mlua::Resul
             Value::Boolean(false) => InvalidNumbers::Refuse,
             Value::Boolean(true) => InvalidNumbers::Write,
             _ if arguments.string(lua, 1, name)? == "null" => InvalidNumbers::WriteNull,
-            _ => return Err(bad_argument(1, name, "invalid option")),
+            _ => return Err(bad_argument_error(1, name, "invalid option")),
         };
         shared.change(|options| options.invalid_numbers = choice);
         Ok(ReturnValues::One(match choice {

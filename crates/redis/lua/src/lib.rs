@@ -63,5 +63,5 @@ mod tests;
 pub use host::{Host, LogLevel, ScriptControl};
 pub use interpreter::{Interpreter, MAX_CODE_LEN, RunError};
 pub use library::{FunctionInfo, Library};
-pub use random::Random;
+pub use random::ScriptRng;
 pub use script::{Flags, Script, sha1_hex};

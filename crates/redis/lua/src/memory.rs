@@ -57,7 +57,7 @@ pub(crate) const NO_MEMORY: &CStr = c"not enough memory";
 /// Rejecting an allocation raises a Lua error, which is not always safe. Outside a protected call
 /// it aborts the process, and if it unwinds through `mlua` frames it corrupts their state.
 #[derive(Clone, Copy)]
-pub(crate) enum RejectionPolicy {
+pub(crate) enum AllocationRejectionPolicy {
     /// Any allocation may be rejected. Used while Lua is running a script.
     All,
     /// Any allocation may be rejected, except for resizing Lua's string table, which is recognized
@@ -88,7 +88,7 @@ pub(crate) struct MemoryTracker {
     has_lacked: Cell<bool>,
     /// The Lua thread that is currently running, or null between scripts.
     running: Cell<*mut lua_State>,
-    refusable: Cell<RejectionPolicy>,
+    refusable: Cell<AllocationRejectionPolicy>,
     /// The native stack address at the start of the script, for measuring stack usage.
     stack_start: Cell<usize>,
 }
@@ -106,7 +106,7 @@ impl MemoryTracker {
             has_refused: Cell::new(false),
             has_lacked: Cell::new(false),
             running: Cell::new(ptr::null_mut()),
-            refusable: Cell::new(RejectionPolicy::AllButStringTable),
+            refusable: Cell::new(AllocationRejectionPolicy::AllButStringTable),
             stack_start: Cell::new(0),
         }
     }
@@ -115,7 +115,7 @@ impl MemoryTracker {
     /// escape.
     pub(crate) fn with_rejection_policy<R>(
         &self,
-        refusable: RejectionPolicy,
+        refusable: AllocationRejectionPolicy,
         work: impl FnOnce() -> R,
     ) -> R {
         let before = self.refusable.replace(refusable);
@@ -125,7 +125,7 @@ impl MemoryTracker {
     }
 
     /// Returns how many bytes of the native stack the script is using.
-    pub(crate) fn stack_used(&self) -> usize {
+    pub(crate) fn used_stack_bytes(&self) -> usize {
         self.stack_start.get().abs_diff(stack_address())
     }
 
@@ -136,7 +136,7 @@ impl MemoryTracker {
 
     /// Returns whether memory usage exceeds the limit, in which case the caller must raise an
     /// error.
-    pub(crate) fn is_exceeded(&self) -> bool {
+    pub(crate) fn is_over_limit(&self) -> bool {
         let is_exceeded = self.used.get() > self.limit;
         if is_exceeded {
             self.record_out_of_memory();
@@ -149,7 +149,7 @@ impl MemoryTracker {
         self.has_lacked.set(true);
     }
 
-    pub(crate) fn hit_limit(&self) -> bool {
+    pub(crate) fn was_limit_reached(&self) -> bool {
         self.has_lacked.get()
     }
 
@@ -159,14 +159,14 @@ impl MemoryTracker {
         self.used.get() > self.limit - self.limit / MIN_GC_GROWTH_DIVISOR
     }
 
-    pub(crate) fn is_collection_due(&self) -> bool {
+    pub(crate) fn is_gc_due(&self) -> bool {
         self.used.get() > self.collect_above.get()
     }
 
     /// Runs `collect`, which must perform a full garbage collection, and sets the threshold for the
     /// next one.
-    pub(crate) fn run_collection<R>(&self, collect: impl FnOnce() -> R) -> R {
-        let result = self.with_rejection_policy(RejectionPolicy::Nothing, collect);
+    pub(crate) fn run_gc<R>(&self, collect: impl FnOnce() -> R) -> R {
+        let result = self.with_rejection_policy(AllocationRejectionPolicy::Nothing, collect);
         let live = self.used.get();
         let half_of_rest = self.limit.saturating_sub(live) / 2;
         self.collect_above.set(live + half_of_rest.max(self.limit / MIN_GC_GROWTH_DIVISOR));
@@ -192,7 +192,7 @@ impl MemoryTracker {
     }
 
     /// Returns whether an allocation has exceeded the host's limit for a single allocation.
-    pub(crate) fn hit_allocation_limit(&self) -> bool {
+    pub(crate) fn was_allocation_limit_reached(&self) -> bool {
         self.has_refused.get()
     }
 
@@ -227,7 +227,7 @@ impl MemoryTracker {
     /// # Safety
     /// `state` must be a thread of this interpreter.
     unsafe fn adjust(&self, state: *mut lua_State) {
-        let interval = self.check_interval() as c_int;
+        let interval = self.instructions_per_check() as c_int;
         // SAFETY: the caller guarantees that `state` is valid, and the hook functions neither
         // allocate nor raise errors.
         unsafe {
@@ -239,7 +239,7 @@ impl MemoryTracker {
 
     /// Returns the number of instructions between checks, chosen so that they take at most a few
     /// tens of milliseconds.
-    pub(crate) fn check_interval(&self) -> usize {
+    pub(crate) fn instructions_per_check(&self) -> usize {
         let longest = self.longest.get().max(1);
         (LARGE_ALLOCATION * CHECK_INTERVAL / longest).clamp(SHORTEST_INTERVAL, CHECK_INTERVAL)
     }
@@ -251,9 +251,9 @@ impl MemoryTracker {
             return true;
         }
         let is_needed = match self.refusable.get() {
-            RejectionPolicy::All => false,
-            RejectionPolicy::AllButStringTable => old == 0 && new.is_power_of_two(),
-            RejectionPolicy::Nothing => true,
+            AllocationRejectionPolicy::All => false,
+            AllocationRejectionPolicy::AllButStringTable => old == 0 && new.is_power_of_two(),
+            AllocationRejectionPolicy::Nothing => true,
         };
         if self.exceeds_allocation_limit(new) {
             self.has_refused.set(true);
@@ -367,7 +367,7 @@ unsafe extern "C" fn allocate(
         memory.record_out_of_memory();
         return ptr::null_mut();
     }
-    let resized = match (block, memory.free.take(new)) {
+    let resized = match (block, memory.free.take_block(new)) {
         (None, Some(kept)) => kept.as_ptr(),
         // SAFETY: the size is not zero.
         (None, None) => unsafe { alloc::alloc(new_layout) },

@@ -22,8 +22,12 @@ const BAD_FORMAT: &str = "Bad data format in input.";
 
 pub(crate) fn create_cmsgpack_table(lua: &Lua) -> mlua::Result<Table> {
     let library = lua.create_table()?;
-    stack::install(lua, &library, &[("pack", pack), ("unpack", unpack_all)])?;
-    stack::install(lua, &library, &[("unpack_one", unpack_one), ("unpack_limit", unpack_limit)])?;
+    stack::register_functions(lua, &library, &[("pack", pack), ("unpack", unpack_all)])?;
+    stack::register_functions(
+        lua,
+        &library,
+        &[("unpack_one", unpack_one), ("unpack_limit", unpack_limit)],
+    )?;
     // Report the name and version of the original library, because scripts may check them.
     library.raw_set("_NAME", "cmsgpack")?;
     library.raw_set("_VERSION", "lua-cmsgpack 0.4.0")?;
@@ -47,16 +51,16 @@ unsafe extern "C-unwind" fn pack(state: *mut lua_State) -> c_int {
 }
 
 fn write(stack: Stack<'_>, out: &mut Vec<u8>, value: StackSlot<'_>, depth: usize) {
-    stack.charge(out.len(), 0);
-    match value.scalar() {
+    stack.charge_output(out.len(), 0);
+    match value.as_scalar() {
         Some(Scalar::Boolean(yes)) => written(encode::write_bool(out, yes)),
         Some(Scalar::Number(number)) => write_number(out, number),
         Some(Scalar::Text(text)) => {
-            stack.charge(out.len(), text.len());
+            stack.charge_output(out.len(), text.len());
             written(encode::write_str_len(out, text.len() as u32));
             out.extend_from_slice(text);
         }
-        _ => match value.table() {
+        _ => match value.as_table() {
             Some(table) if depth < MAX_WRITTEN_DEPTH => write_table(stack, out, table, depth + 1),
             _ => written(encode::write_nil(out)),
         },
@@ -71,7 +75,7 @@ fn write_table(stack: Stack<'_>, out: &mut Vec<u8>, table: TableSlot<'_>, depth:
     let mut count = 0_usize;
     let mut largest = Some(0.0_f64);
     table.for_each(|key, _| {
-        stack.charge(out.len(), 0);
+        stack.charge_output(out.len(), 0);
         count += 1;
         largest = largest.zip(key.as_array_index()).map(|(largest, key)| largest.max(key));
         ControlFlow::Continue(())
@@ -109,7 +113,7 @@ unsafe extern "C-unwind" fn unpack_all(state: *mut lua_State) -> c_int {
     // SAFETY: only scripts call this function, and this library holds no value that needs dropping
     // if a Lua error is raised.
     let (stack, _) = unsafe { Stack::enter(state) };
-    unpack(stack, stack.text_argument(), 0.0, 0.0)
+    unpack(stack, stack.first_string_argument(), 0.0, 0.0)
 }
 
 /// `cmsgpack.unpack_one(data, [offset])`
@@ -117,7 +121,7 @@ unsafe extern "C-unwind" fn unpack_one(state: *mut lua_State) -> c_int {
     // SAFETY: only scripts call this function, and this library holds no value that needs dropping
     // if a Lua error is raised.
     let (stack, _) = unsafe { Stack::enter(state) };
-    unpack(stack, stack.text_argument(), 1.0, stack.number_argument(2, Some(0.0)))
+    unpack(stack, stack.first_string_argument(), 1.0, stack.number_argument(2, Some(0.0)))
 }
 
 /// `cmsgpack.unpack_limit(data, limit, [offset])`
@@ -125,7 +129,7 @@ unsafe extern "C-unwind" fn unpack_limit(state: *mut lua_State) -> c_int {
     // SAFETY: only scripts call this function, and this library holds no value that needs dropping
     // if a Lua error is raised.
     let (stack, _) = unsafe { Stack::enter(state) };
-    let data = stack.text_argument();
+    let data = stack.first_string_argument();
     let limit = stack.number_argument(2, None);
     unpack(stack, data, limit, stack.number_argument(3, Some(0.0)))
 }
@@ -147,7 +151,7 @@ fn unpack(stack: Stack<'_>, data: &[u8], limit: f64, offset: f64) -> c_int {
     let mut reader = Reader { stack, rest };
     let mut count = 0;
     while !reader.rest.is_empty() && (decodes_all || count < limit as c_int) {
-        stack.reserve();
+        stack.reserve_slots();
         reader.value(0);
         count += 1;
     }
@@ -155,7 +159,7 @@ fn unpack(stack: Stack<'_>, data: &[u8], limit: f64, offset: f64) -> c_int {
         let next = if reader.rest.is_empty() { -1.0 } else { (length - reader.rest.len()) as f64 };
         stack.push(Scalar::Number(next));
         count += 1;
-        stack.move_to_front(count);
+        stack.move_top_to_first_result(count);
     }
     count
 }
@@ -222,7 +226,7 @@ impl<'d> Reader<'d> {
     fn map(&mut self, table: TableSlot<'_>, depth: usize) {
         for _ in 0..self.read(decode::read_map_len) {
             self.value(depth);
-            let has_key = self.stack.has_key_on_top();
+            let has_key = self.stack.has_valid_key_on_top();
             self.value(depth);
             if !has_key {
                 self.stack.raise_error(BAD_FORMAT);

@@ -20,7 +20,7 @@ use std::ffi::c_int;
 use mlua::{Function, Lua, Table, Value, ffi};
 
 use crate::guards::raise_lua_error;
-use crate::memory::{self, NO_MEMORY, RejectionPolicy};
+use crate::memory::{self, AllocationRejectionPolicy, NO_MEMORY};
 
 /// The arguments that a script passed to a Rust function.
 pub(crate) struct Arguments {
@@ -107,10 +107,12 @@ unsafe extern "C-unwind" fn raise_or_return(state: *mut ffi::lua_State) -> c_int
         ffi::lua_pushnumber(state, count.into());
         let memory = &memory::script_state(state).memory;
         let call = || ffi::lua_pcall(state, 2, 3, 0);
-        if memory.is_exceeded() {
+        if memory.is_over_limit() {
             return raise_lua_error(state, NO_MEMORY);
         }
-        if memory.with_rejection_policy(RejectionPolicy::AllButStringTable, call) != ffi::LUA_OK {
+        if memory.with_rejection_policy(AllocationRejectionPolicy::AllButStringTable, call)
+            != ffi::LUA_OK
+        {
             ffi::lua_error(state);
         }
         let kind = ffi::lua_tonumber(state, 1);
@@ -139,7 +141,7 @@ unsafe extern "C-unwind" fn raise_or_return(state: *mut ffi::lua_State) -> c_int
 }
 
 /// Creates a "bad argument" error in the format of Lua's standard library.
-pub(crate) fn bad_argument(index: usize, function: &str, why: &str) -> NativeError {
+pub(crate) fn bad_argument_error(index: usize, function: &str, why: &str) -> NativeError {
     NativeError::Message(format!("bad argument #{index} to '{function}' ({why})"))
 }
 
@@ -189,7 +191,7 @@ impl Arguments {
             Value::String(text) => Ok(text),
             Value::Integer(_) | Value::Number(_) => {
                 let text = lua.coerce_string(value)?;
-                text.ok_or_else(|| bad_argument(index, function, "string expected"))
+                text.ok_or_else(|| bad_argument_error(index, function, "string expected"))
             }
             other => Err(self.unexpected(&other, index, function, "string")),
         }
@@ -236,7 +238,7 @@ impl Arguments {
         expected: &str,
     ) -> NativeError {
         let actual = if index > self.count { "no value" } else { type_name(value) };
-        bad_argument(index, function, &format!("{expected} expected, got {actual}"))
+        bad_argument_error(index, function, &format!("{expected} expected, got {actual}"))
     }
 }
 

@@ -36,7 +36,7 @@ pub(crate) fn format_as_argument(number: f64) -> String {
 }
 
 /// Formats a number with at most `precision` significant digits, like `%.14g` in C.
-pub(crate) fn format_general(number: f64, precision: usize) -> String {
+pub(crate) fn format_significant_digits(number: f64, precision: usize) -> String {
     if !number.is_finite() {
         return format_as_argument(number);
     }
@@ -82,7 +82,7 @@ fn fixed(digits: &str, exponent: i32) -> String {
 
 /// Parses the number at the start of `text`, like `strtod` in C. Returns the number and how many
 /// bytes it occupies.
-pub(crate) fn parse_prefix(text: &[u8]) -> Option<(f64, usize)> {
+pub(crate) fn parse_leading_number(text: &[u8]) -> Option<(f64, usize)> {
     let (sign, start) = match text.first() {
         Some(b'-') => (-1.0, 1),
         Some(b'+') => (1.0, 1),
@@ -170,13 +170,13 @@ mod tests {
             (-2.5, "-2.5"),
         ];
         for (number, text) in expected {
-            assert_eq!(format_general(number, 14), text);
+            assert_eq!(format_significant_digits(number, 14), text);
         }
     }
 
     #[test]
     fn the_longest_prefix_is_read() {
-        let parse = |text: &str| parse_prefix(text.as_bytes());
+        let parse = |text: &str| parse_leading_number(text.as_bytes());
         assert_eq!(parse("12]"), Some((12.0, 2)));
         assert_eq!(parse("-1.5e3,"), Some((-1500.0, 6)));
         assert_eq!(parse("1e,"), Some((1.0, 1)));

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use mlua::{Lua, Table, Value};
 
-use crate::native::{self, ReturnValues, bad_argument};
+use crate::native::{self, ReturnValues, bad_argument_error};
 use crate::redis::ScriptState;
 
 const MULTIPLIER: u64 = 0x5_DEEC_E66D;
@@ -20,15 +20,15 @@ const RANGE: u64 = i32::MAX as u64;
 /// The pseudorandom number generator for scripts. A server shares one generator across all threads,
 /// so that no two scripts see the same sequence.
 #[derive(Debug)]
-pub struct Random(AtomicU64);
+pub struct ScriptRng(AtomicU64);
 
-impl Default for Random {
-    fn default() -> Random {
-        Random(AtomicU64::new(START))
+impl Default for ScriptRng {
+    fn default() -> ScriptRng {
+        ScriptRng(AtomicU64::new(START))
     }
 }
 
-impl Random {
+impl ScriptRng {
     /// Returns the next number in the range `[0, 1)`.
     fn next(&self) -> f64 {
         let after = |state: u64| state.wrapping_mul(MULTIPLIER).wrapping_add(INCREMENT) & MASK;
@@ -47,7 +47,7 @@ impl Random {
 pub(crate) fn install(lua: &Lua, math: &Table, shared: &Rc<ScriptState>) -> mlua::Result<()> {
     let state = Rc::clone(shared);
     let random = native::wrap_native_function(lua, move |lua, arguments| {
-        let fraction = state.host.with(|host| host.random().next()).unwrap_or_default();
+        let fraction = state.host.with_host(|host| host.random().next()).unwrap_or_default();
         let bound = |index| arguments.number(lua, index, "random").map(f64::trunc);
         let (low, high) = match arguments.len() {
             0 => return Ok(ReturnValues::One(Value::Number(fraction))),
@@ -55,14 +55,14 @@ pub(crate) fn install(lua: &Lua, math: &Table, shared: &Rc<ScriptState>) -> mlua
             _ => (bound(1)?, bound(2)?),
         };
         if low > high {
-            return Err(bad_argument(arguments.len(), "random", "interval is empty"));
+            return Err(bad_argument_error(arguments.len(), "random", "interval is empty"));
         }
         Ok(ReturnValues::One(Value::Number((fraction * (high - low + 1.0)).floor() + low)))
     })?;
     let state = Rc::clone(shared);
     let seed = native::wrap_native_function(lua, move |lua, arguments| {
         let seed = arguments.number(lua, 1, "randomseed")? as i64 as u32;
-        state.host.with(|host| host.random().seed(seed));
+        state.host.with_host(|host| host.random().seed(seed));
         Ok(ReturnValues::One(Value::Nil))
     })?;
     math.raw_set("random", random)?;

@@ -111,7 +111,7 @@ impl ScriptState {
     /// Returns whether the script must stop. The host may then choose to restart it on another
     /// thread.
     pub(crate) fn is_stopped(&self) -> bool {
-        self.is_stopped.get() || self.memory.hit_allocation_limit()
+        self.is_stopped.get() || self.memory.was_allocation_limit_reached()
     }
 
     /// Marks the script as stopped, so that it fails at its next check.
@@ -140,7 +140,7 @@ impl ScriptState {
     /// panics. A panic must not unwind through Lua's frames, so it is caught here and resumed after
     /// the script has stopped.
     pub(crate) fn with_host<R>(&self, use_host: impl FnOnce(&mut dyn Host) -> R) -> Option<R> {
-        let used = catch_unwind(AssertUnwindSafe(|| self.host.with(use_host)));
+        let used = catch_unwind(AssertUnwindSafe(|| self.host.with_host(use_host)));
         used.unwrap_or_else(|panic| {
             self.panic.set(Some(panic));
             self.stop();
@@ -201,9 +201,9 @@ impl ScriptState {
     /// The `struct` library calls this for every value that it creates. Each value leaves several
     /// times its size in garbage, and the instruction hook that normally triggers collections does
     /// not fire in Rust code.
-    pub(crate) fn collect_if_due(&self, lua: &Lua) -> mlua::Result<()> {
-        match self.memory.is_collection_due() {
-            true => self.memory.run_collection(|| lua.gc_collect()),
+    pub(crate) fn run_gc_if_due(&self, lua: &Lua) -> mlua::Result<()> {
+        match self.memory.is_gc_due() {
+            true => self.memory.run_gc(|| lua.gc_collect()),
             false => Ok(()),
         }
     }
@@ -219,7 +219,7 @@ impl ScriptState {
             return Err(LimitExceeded("the script was stopped"));
         }
         // Check the memory limit explicitly, because the allocator never rejects small blocks.
-        if self.memory.is_exceeded() {
+        if self.memory.is_over_limit() {
             return Err(LimitExceeded("not enough memory"));
         }
         if length > self.memory.max_buffer_size() {
@@ -231,7 +231,10 @@ impl ScriptState {
 }
 
 /// Builds the `redis` table that running scripts and functions see.
-pub(crate) fn runtime_table(lua: &Lua, shared: &Rc<ScriptState>) -> mlua::Result<Table> {
+pub(crate) fn create_runtime_redis_table(
+    lua: &Lua,
+    shared: &Rc<ScriptState>,
+) -> mlua::Result<Table> {
     let table = common(lua, shared)?;
     commands::install(lua, &table, shared)?;
     let choosing = Rc::clone(shared);
@@ -270,7 +273,10 @@ pub(crate) fn runtime_table(lua: &Lua, shared: &Rc<ScriptState>) -> mlua::Result
 }
 
 /// Builds the restricted `redis` table that a library sees while it is being loaded.
-pub(crate) fn load_time_table(lua: &Lua, shared: &Rc<ScriptState>) -> mlua::Result<Table> {
+pub(crate) fn create_load_time_redis_table(
+    lua: &Lua,
+    shared: &Rc<ScriptState>,
+) -> mlua::Result<Table> {
     let table = common(lua, shared)?;
     let shared = Rc::clone(shared);
     let register = native::wrap_native_function(lua, move |lua, arguments| {
@@ -344,7 +350,7 @@ fn single_field(lua: &Lua, arguments: &Arguments, field: &str) -> NativeResult {
     };
     let table = lua.create_table()?;
     match field {
-        "err" => table.raw_set(field, convert::error_text(&text.to_string_lossy()))?,
+        "err" => table.raw_set(field, convert::ensure_error_code(&text.to_string_lossy()))?,
         _ => table.raw_set(field, text)?,
     }
     Ok(ReturnValues::One(Value::Table(table)))
@@ -384,7 +390,7 @@ fn log(lua: &Lua, arguments: &Arguments, shared: &ScriptState) -> NativeResult {
             message.extend(text.to_string_lossy().chars().take(left));
         }
     }
-    shared.host.with(|host| host.log(*level, &message));
+    shared.host.with_host(|host| host.log(*level, &message));
     Ok(ReturnValues::One(Value::Nil))
 }
 
@@ -491,7 +497,7 @@ fn named_arguments(lua: &Lua, named: &Table) -> Result<(FunctionInfo, Function),
                 };
                 for name in names.sequence_values::<Value>() {
                     let flag = text_of(lua, name?)?.and_then(|name| Flags::from_name(&name));
-                    flags = flags.with(flag.ok_or("unknown flag given")?);
+                    flags = flags.union(flag.ok_or("unknown flag given")?);
                 }
             }
             _ => return Err("unknown argument given to redis.register_function".into()),

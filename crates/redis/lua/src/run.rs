@@ -17,7 +17,7 @@ use mlua::ffi::{self, lua_State};
 use mlua::{Function, Lua, RegistryKey, Table, Value};
 
 use crate::convert::ReplyWriter;
-use crate::memory::RejectionPolicy;
+use crate::memory::AllocationRejectionPolicy;
 use crate::redis::{LimitExceeded, ScriptState};
 use crate::strings::push_text;
 
@@ -120,9 +120,9 @@ impl Runner {
             shared.memory.set_running_thread(self.state);
             ffi::lua_rawgeti(self.state, ffi::LUA_REGISTRYINDEX, self.enter.id().into());
             ffi::lua_pushlightuserdata(self.state, pointer);
-            shared
-                .memory
-                .with_rejection_policy(RejectionPolicy::All, || ffi::lua_pcall(self.state, 1, 0, 0))
+            shared.memory.with_rejection_policy(AllocationRejectionPolicy::All, || {
+                ffi::lua_pcall(self.state, 1, 0, 0)
+            })
         };
         if status != ffi::LUA_OK {
             return Err(RunFailure::Message(self.pop_message()));

@@ -39,7 +39,7 @@ impl Flags {
         self.contains(Flags::ALLOW_OOM) || self.contains(Flags::NO_WRITES)
     }
 
-    pub(crate) fn with(self, other: Flags) -> Flags {
+    pub(crate) fn union(self, other: Flags) -> Flags {
         Flags(self.0 | other.0)
     }
 
@@ -73,7 +73,7 @@ impl Script {
     }
 
     /// Returns the flags that `body` declares, or `None` if it has no valid shebang line.
-    pub fn flags_of(body: &[u8]) -> Option<Flags> {
+    pub fn parse_shebang_flags(body: &[u8]) -> Option<Flags> {
         shebang_flags(body).ok().flatten()
     }
 
@@ -94,7 +94,7 @@ impl Script {
     /// report the right line numbers.
     pub(crate) fn code(&self) -> &[u8] {
         match self.flags {
-            Some(_) => after_first_line(&self.body),
+            Some(_) => skip_first_line(&self.body),
             None => &self.body,
         }
     }
@@ -107,14 +107,14 @@ pub fn sha1_hex(text: &[u8]) -> String {
 }
 
 /// Returns the rest of `text`, starting at its first newline.
-pub(crate) fn after_first_line(text: &[u8]) -> &[u8] {
+pub(crate) fn skip_first_line(text: &[u8]) -> &[u8] {
     &text[text.iter().position(|byte| *byte == b'\n').unwrap_or(text.len())..]
 }
 
 /// Splits the first line into arguments, honoring quotes and ignoring trailing whitespace such as a
 /// Windows line ending. Returns `None` if the text has only one line or a quote is unterminated.
 pub(crate) fn split_first_line(text: &[u8]) -> Option<Vec<String>> {
-    let rest = after_first_line(text);
+    let rest = skip_first_line(text);
     let mut words = Vec::new();
     let add = |word: &[u8]| words.push(String::from_utf8_lossy(word).into_owned());
     split_inline(&text[..text.len() - rest.len()], add).ok()?;
@@ -138,7 +138,7 @@ fn shebang_flags(body: &[u8]) -> Result<Option<Flags>, String> {
         for name in names.split(',').filter(|name| !name.is_empty()) {
             let flag = Flags::from_name(name);
             flags = flags
-                .with(flag.ok_or_else(|| format!("Unexpected flag in script shebang: {name}"))?);
+                .union(flag.ok_or_else(|| format!("Unexpected flag in script shebang: {name}"))?);
         }
     }
     Ok(Some(flags))

@@ -57,7 +57,7 @@ pub(crate) struct Stack<'s> {
 
 /// Adds C functions to a library table. The functions access Lua by [entering](Stack::enter) their
 /// stack.
-pub(crate) fn install(
+pub(crate) fn register_functions(
     lua: &Lua,
     library: &Table,
     functions: &[(&str, lua_CFunction)],
@@ -75,7 +75,7 @@ impl<'s> Stack<'s> {
     ///
     /// # Safety
     /// `state` must be running a C function called by a script. That function must call `enter`
-    /// only once, uphold this module's invariant, and [reserve](Stack::reserve) slots for any
+    /// only once, uphold this module's invariant, and [reserve](Stack::reserve_slots) slots for any
     /// additional results.
     pub unsafe fn enter(state: *mut lua_State) -> (Stack<'s>, &'s mut Vec<u8>) {
         // SAFETY: the caller enters only once, so this is the only reference to the buffer. The
@@ -95,7 +95,7 @@ impl<'s> Stack<'s> {
 
     /// Returns the first argument as a string. Raises a Lua error unless it is a string or a
     /// number.
-    pub fn text_argument(self) -> &'s [u8] {
+    pub fn first_string_argument(self) -> &'s [u8] {
         // SAFETY: the contract of `Stack::enter` guarantees a valid state, and arguments are never
         // popped, so the string stays alive.
         unsafe { text_at(self.state, 1) }
@@ -131,7 +131,7 @@ impl<'s> Stack<'s> {
     }
 
     /// Like [`ScriptState::charge_output`], but raises a Lua error if a limit is exceeded.
-    pub fn charge(self, written: usize, more: usize) {
+    pub fn charge_output(self, written: usize, more: usize) {
         if let Err(LimitExceeded(why)) = self.shared.charge_output(written, more) {
             self.raise_error(why);
         }
@@ -141,16 +141,16 @@ impl<'s> Stack<'s> {
     /// because the instruction hook does not fire while they run.
     pub fn charge_decoded_value(self) {
         let memory = &self.shared.memory;
-        if memory.is_collection_due() {
+        if memory.is_gc_due() {
             // SAFETY: the state is valid, and every value in use is on the Lua stack, so the
             // collector cannot free it.
-            memory.run_collection(|| unsafe { ffi::lua_gc(self.state, ffi::LUA_GCCOLLECT, 0) });
+            memory.run_gc(|| unsafe { ffi::lua_gc(self.state, ffi::LUA_GCCOLLECT, 0) });
         }
-        self.charge(0, 0);
+        self.charge_output(0, 0);
     }
 
     /// Reserves enough stack slots for another result or another level of nesting.
-    pub fn reserve(self) {
+    pub fn reserve_slots(self) {
         // SAFETY: the contract of `Stack::enter` guarantees a valid state, and that a Lua error
         // would skip no destructor.
         unsafe { ffi::luaL_checkstack(self.state, SLOTS, c"too many results".as_ptr()) }
@@ -172,7 +172,7 @@ impl<'s> Stack<'s> {
 
     /// Pushes an empty table, and lets `fill` set its fields.
     pub fn push_table(self, fill: impl FnOnce(TableSlot<'_>)) {
-        self.reserve();
+        self.reserve_slots();
         // SAFETY: the state is valid, and a slot has just been reserved.
         //
         // As in Redis, the table is not presized. Presizing would change its iteration order and,
@@ -183,14 +183,14 @@ impl<'s> Stack<'s> {
 
     /// Moves the top value below the other results, so that it becomes the first of `results`
     /// values.
-    pub fn move_to_front(self, results: c_int) {
+    pub fn move_top_to_first_result(self, results: c_int) {
         // SAFETY: the contract of `Stack::enter` guarantees a valid state.
         unsafe { ffi::lua_insert(self.state, -results) }
     }
 
     /// Returns whether the top value is a valid table key, that is, neither nil nor NaN.
-    pub fn has_key_on_top(self) -> bool {
-        match self.top().scalar() {
+    pub fn has_valid_key_on_top(self) -> bool {
+        match self.top().as_scalar() {
             Some(Scalar::Nil) => false,
             Some(Scalar::Number(number)) => !number.is_nan(),
             _ => true,
@@ -204,7 +204,7 @@ impl<'s> Stack<'s> {
 }
 
 impl<'v> StackSlot<'v> {
-    pub fn scalar(self) -> Option<Scalar<'v>> {
+    pub fn as_scalar(self) -> Option<Scalar<'v>> {
         let state = self.stack.state;
         let index = self.index;
         // SAFETY: the value is on the stack, and is not converted.
@@ -222,18 +222,18 @@ impl<'v> StackSlot<'v> {
         }
     }
 
-    pub fn table(self) -> Option<TableSlot<'v>> {
+    pub fn as_table(self) -> Option<TableSlot<'v>> {
         // SAFETY: a `StackSlot` always refers to a value on the stack.
         let is_table = unsafe { ffi::lua_type(self.stack.state, self.index) } == ffi::LUA_TTABLE;
         is_table.then(|| {
-            self.stack.reserve();
+            self.stack.reserve_slots();
             TableSlot(self)
         })
     }
 
     /// Returns the value if it is a positive integer, and therefore a valid array index.
     pub fn as_array_index(self) -> Option<f64> {
-        match self.scalar()? {
+        match self.as_scalar()? {
             Scalar::Number(key) if key > 0.0 && key.trunc() == key => Some(key),
             _ => None,
         }

@@ -9,7 +9,7 @@ use std::mem::MaybeUninit;
 use memchr::memmem;
 use mlua::ffi::{self, lua_State};
 
-use crate::guards::{self, SHARED, raise_lua_error, shared};
+use crate::guards::{self, SHARED, raise_lua_error, script_state_from_upvalue};
 use crate::patterns::{Capture, CaptureLength, Matcher};
 
 /// The special characters of Lua patterns. A pattern that contains none of them is searched for as
@@ -82,7 +82,7 @@ unsafe fn search(state: *mut lua_State, returns_place: bool) -> c_int {
             return 2;
         }
         let (pattern, is_anchored) = unanchored(pattern);
-        let mut matcher = Matcher::new(text, pattern, shared(state, SHARED));
+        let mut matcher = Matcher::new(text, pattern, script_state_from_upvalue(state, SHARED));
         match matcher.find(start, is_anchored) {
             Ok(Some((start, end))) if returns_place => {
                 push_number(state, start + 1);
@@ -100,7 +100,7 @@ unsafe fn search(state: *mut lua_State, returns_place: bool) -> c_int {
 }
 
 /// `string.gmatch(text, pattern)`
-pub(crate) unsafe extern "C-unwind" fn match_all(state: *mut lua_State) -> c_int {
+pub(crate) unsafe extern "C-unwind" fn string_gmatch(state: *mut lua_State) -> c_int {
     // SAFETY: Lua calls this with the upvalues set by `guards::wrap_with_guard`, and no local needs
     // dropping if a Lua error is raised.
     unsafe {
@@ -121,13 +121,13 @@ pub(crate) unsafe extern "C-unwind" fn match_all(state: *mut lua_State) -> c_int
 /// the current position.
 unsafe extern "C-unwind" fn next_match(state: *mut lua_State) -> c_int {
     const POSITION: c_int = ffi::lua_upvalueindex(4);
-    // SAFETY: Lua calls this with the upvalues set by `match_all`, and no local needs dropping if a
+    // SAFETY: Lua calls this with the upvalues set by `string_gmatch`, and no local needs dropping if a
     // Lua error is raised.
     unsafe {
         let text = text_at(state, ffi::lua_upvalueindex(1));
         let pattern = before_zero(text_at(state, ffi::lua_upvalueindex(3)));
         let position = ffi::lua_tonumber(state, POSITION) as usize;
-        let mut matcher = Matcher::new(text, pattern, shared(state, SHARED));
+        let mut matcher = Matcher::new(text, pattern, script_state_from_upvalue(state, SHARED));
         match matcher.find(position, false) {
             Ok(Some((start, end))) => {
                 // After an empty match, advance by one character so that the iterator makes
@@ -143,7 +143,7 @@ unsafe extern "C-unwind" fn next_match(state: *mut lua_State) -> c_int {
 }
 
 /// `string.gsub(text, pattern, replacement, most)`
-pub(crate) unsafe extern "C-unwind" fn replace(state: *mut lua_State) -> c_int {
+pub(crate) unsafe extern "C-unwind" fn string_gsub(state: *mut lua_State) -> c_int {
     // SAFETY: Lua calls this with the upvalues set by `guards::wrap_with_guard`, and no local needs
     // dropping. The `luaL_Buffer` is initialized before use and has no destructor.
     unsafe {
@@ -156,14 +156,14 @@ pub(crate) unsafe extern "C-unwind" fn replace(state: *mut lua_State) -> c_int {
             let why = c"string/function/table expected";
             return ffi::luaL_argerror(state, 3, why.as_ptr());
         }
-        if shared(state, SHARED).memory.stack_used() > MAX_STACK {
+        if script_state_from_upvalue(state, SHARED).memory.used_stack_bytes() > MAX_STACK {
             return raise_lua_error(state, c"C stack overflow");
         }
         let mut buffer = MaybeUninit::<ffi::luaL_Buffer>::uninit();
         let buffer = buffer.as_mut_ptr();
         ffi::luaL_buffinit(state, buffer);
         let (pattern, is_anchored) = unanchored(pattern);
-        let mut matcher = Matcher::new(text, pattern, shared(state, SHARED));
+        let mut matcher = Matcher::new(text, pattern, script_state_from_upvalue(state, SHARED));
         let mut position = 0;
         let mut count = 0;
         while count < most {

@@ -16,7 +16,7 @@ use std::rc::Rc;
 
 use mlua::{Lua, Table, Value};
 
-use crate::native::{self, Arguments, NativeError, ReturnValues, as_number, bad_argument};
+use crate::native::{self, Arguments, NativeError, ReturnValues, as_number, bad_argument_error};
 use crate::redis::ScriptState;
 
 /// Maximum size of an integer, in bytes.
@@ -126,7 +126,7 @@ impl<'f> Format<'f> {
             }
             other => {
                 let why = format!("invalid format option '{}'", char::from(other));
-                return Err(bad_argument(1, self.function, &why));
+                return Err(bad_argument_error(1, self.function, &why));
             }
         }
         Ok(())
@@ -152,7 +152,7 @@ fn pack(lua: &Lua, arguments: &Arguments, limits: &ScriptState) -> native::Nativ
             let value = value.as_bytes();
             let length = if size == 0 { value.len() } else { size };
             let Some(value) = value.get(..length) else {
-                return Err(bad_argument(index + 1, "pack", "string too short"));
+                return Err(bad_argument_error(index + 1, "pack", "string too short"));
             };
             limits.charge_output(out.len(), length)?;
             out.extend_from_slice(value);
@@ -162,7 +162,9 @@ fn pack(lua: &Lua, arguments: &Arguments, limits: &ScriptState) -> native::Nativ
             continue;
         }
         let number = match arguments.get(index)? {
-            Value::Nil => return Err(bad_argument(index, "pack", "number expected, got nil")),
+            Value::Nil => {
+                return Err(bad_argument_error(index, "pack", "number expected, got nil"));
+            }
             _ => arguments.number(lua, index, "pack")?,
         };
         let mut bytes = match kind {
@@ -185,14 +187,14 @@ fn pack(lua: &Lua, arguments: &Arguments, limits: &ScriptState) -> native::Nativ
 }
 
 fn unpack(lua: &Lua, arguments: &Arguments, limits: &ScriptState) -> native::NativeResult {
-    let short = || bad_argument(2, "unpack", "data string too short");
+    let short = || bad_argument_error(2, "unpack", "data string too short");
     let text = arguments.string(lua, 1, "unpack")?;
     let text = text.as_bytes();
     let data = arguments.string(lua, 2, "unpack")?;
     let data = data.as_bytes();
     let start = arguments.number_or(lua, 3, "unpack", 1.0)?;
     if start < 1.0 || start.is_nan() {
-        return Err(bad_argument(3, "unpack", "offset must be 1 or greater"));
+        return Err(bad_argument_error(3, "unpack", "offset must be 1 or greater"));
     }
     let mut position = start as usize - 1;
     let mut format = Format::new(&text, "unpack");
@@ -200,7 +202,7 @@ fn unpack(lua: &Lua, arguments: &Arguments, limits: &ScriptState) -> native::Nat
     let mut count = 0;
     while let Some(Item { kind, mut size, padding }) = format.next(position)? {
         position = position.saturating_add(padding);
-        limits.collect_if_due(lua)?;
+        limits.run_gc_if_due(lua)?;
         limits.charge_element(0)?;
         let rest = data.get(position..).ok_or_else(short)?;
         let bytes = rest.get(..size).ok_or_else(short)?;
@@ -269,7 +271,7 @@ fn size(lua: &Lua, arguments: &Arguments) -> native::NativeResult {
         if kind == b's' || (kind == b'c' && size == 0) {
             let option = if kind == b's' { "s" } else { "c0" };
             let why = format!("option '{option}' has no fixed size");
-            return Err(bad_argument(1, "size", &why));
+            return Err(bad_argument_error(1, "size", &why));
         }
         total = total.saturating_add(padding + size);
     }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use aryavarth_resp::{OwnedRequest, Protocol, Reply};
 
-use crate::{Host, Interpreter, Library, LogLevel, Random, RunError, Script, ScriptControl};
+use crate::{Host, Interpreter, Library, LogLevel, RunError, Script, ScriptControl, ScriptRng};
 
 /// A fake host with canned commands, such as `echo` and `fail`, that stops a script after a fixed
 /// number of checks.
@@ -20,12 +20,12 @@ struct Echo {
     /// Deadline after which scripts are stopped, regardless of the remaining checks.
     until: Option<Instant>,
     longest_block: usize,
-    random: Random,
+    random: ScriptRng,
 }
 
 impl Echo {
     fn new(checks: u32) -> Echo {
-        Echo { checks, until: None, longest_block: usize::MAX, random: Random::default() }
+        Echo { checks, until: None, longest_block: usize::MAX, random: ScriptRng::default() }
     }
 }
 
@@ -35,30 +35,30 @@ impl Host for Echo {
         match &words[0] {
             b"echo" => reply.bulk(&words[1]),
             b"nothing" => reply.null(),
-            b"count" => reply.count(words.len() - 1),
+            b"count" => reply.unsigned_integer(words.len() - 1),
             b"map" => {
-                reply.map(1);
+                reply.map_header(1);
                 reply.bulk(b"a");
                 reply.double(1.5);
             }
             b"words" => {
-                reply.array(words.len() - 1);
+                reply.array_header(words.len() - 1);
                 words.starting_at(1).iter().for_each(|word| reply.bulk(word));
             }
             b"nested" => {
-                reply.array(5);
+                reply.array_header(5);
                 reply.integer(-7);
-                reply.array(3);
+                reply.array_header(3);
                 reply.bulk(b"a\r\n");
                 reply.null_array();
-                reply.array(0);
-                reply.simple("fine");
+                reply.array_header(0);
+                reply.simple_string("fine");
                 reply.error("WRONGTYPE no");
                 reply.error("NO");
             }
             b"types" => {
-                reply.array(6);
-                reply.set(1);
+                reply.array_header(6);
+                reply.set_header(1);
                 reply.bulk(b"a");
                 reply.boolean(true);
                 reply.verbatim("hi");
@@ -68,7 +68,7 @@ impl Host for Echo {
             }
             b"many" => {
                 let count = std::str::from_utf8(&words[1]).unwrap().parse().unwrap();
-                reply.array(count);
+                reply.array_header(count);
                 (0..count).for_each(|number| reply.bulk(format!("{number:0100}").as_bytes()));
             }
             b"panic" => panic!("the host panics"),
@@ -102,7 +102,7 @@ impl Host for Echo {
         self.longest_block
     }
 
-    fn random(&self) -> &Random {
+    fn random(&self) -> &ScriptRng {
         &self.random
     }
 }

@@ -125,7 +125,7 @@ impl OwnedRequest {
     }
 
     /// Appends one argument formed by concatenating `first` and `second`.
-    pub fn push(&mut self, [first, second]: [&[u8]; 2]) {
+    pub fn push_concatenated(&mut self, [first, second]: [&[u8]; 2]) {
         let length = first.len() + second.len();
         self.ranges.push((self.bytes.len() as u32, length as u32));
         self.bytes.extend_from_slice(first);

@@ -37,14 +37,14 @@ impl Command {
     }
 
     /// Returns the request encoded as RESP.
-    pub fn packed(&self) -> Vec<u8> {
+    pub fn to_resp_bytes(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(self.packed.len() + 16);
-        self.pack_into(&mut out);
+        self.encode_into(&mut out);
         out
     }
 
     /// Appends the encoded request to `out`, for example for a pipeline.
-    pub fn pack_into(&self, out: &mut Vec<u8>) {
+    pub fn encode_into(&self, out: &mut Vec<u8>) {
         write_header(out, b'*', self.words);
         out.extend_from_slice(&self.packed);
     }

@@ -5,22 +5,22 @@ use crate::reply::{Reply, ReplyFragment};
 /// Buffers and counts the items of an array or map reply, so that its length header can be written
 /// once they are complete.
 #[derive(Debug)]
-pub struct CountedItems<'a> {
+pub struct ReplyItemBuffer<'a> {
     items: ReplyFragment<'a>,
     count: usize,
 }
 
-/// A saved end position to which [`CountedItems`] can later be truncated.
+/// A saved end position to which [`ReplyItemBuffer`] can later be truncated.
 #[derive(Clone, Copy, Debug)]
 pub struct ItemsSavepoint {
     bytes: usize,
     count: usize,
 }
 
-impl<'a> CountedItems<'a> {
+impl<'a> ReplyItemBuffer<'a> {
     /// Creates an empty buffer of items that will later be appended to `reply`.
-    pub fn new(reply: &Reply<'a>) -> CountedItems<'a> {
-        CountedItems { items: reply.fragment(), count: 0 }
+    pub fn new(reply: &Reply<'a>) -> ReplyItemBuffer<'a> {
+        ReplyItemBuffer { items: reply.new_fragment(), count: 0 }
     }
 
     #[inline]
@@ -46,13 +46,13 @@ impl<'a> CountedItems<'a> {
     }
 
     pub fn write_array(&self, reply: &mut Reply<'_>) {
-        reply.array(self.count);
+        reply.array_header(self.count);
         reply.append(&self.items);
     }
 
     /// Writes the items to `reply` as a map. Each item must consist of a key followed by its value.
     pub fn write_map(&self, reply: &mut Reply<'_>) {
-        reply.map(self.count);
+        reply.map_header(self.count);
         reply.append(&self.items);
     }
 }

@@ -66,7 +66,7 @@ pub enum ErrorKind {
 
 impl ErrorKind {
     /// Classifies the text of an error, without the `-` that precedes it in the protocol.
-    pub fn of(text: impl AsRef<[u8]>) -> ErrorKind {
+    pub fn from_error_text(text: impl AsRef<[u8]>) -> ErrorKind {
         match text.as_ref().split(|byte| *byte == b' ').next().unwrap_or_default() {
             b"ERR" => ErrorKind::Generic,
             b"BUSY" => ErrorKind::Busy,
@@ -93,15 +93,15 @@ impl ErrorKind {
     }
 
     /// Classifies an encoded reply. Returns `None` if the reply is not an error.
-    pub fn of_reply(reply: &[u8]) -> Option<ErrorKind> {
-        reply.strip_prefix(b"-").map(ErrorKind::of)
+    pub fn from_reply(reply: &[u8]) -> Option<ErrorKind> {
+        reply.strip_prefix(b"-").map(ErrorKind::from_error_text)
     }
 
     /// Classifies the text of an error. If it reports a discarded transaction, classifies the error
     /// that caused the transaction to be discarded.
-    pub fn of_cause(text: &str) -> ErrorKind {
+    pub fn from_root_cause(text: &str) -> ErrorKind {
         let cause = text.strip_prefix(EXEC_ABORT_PREFIX);
-        ErrorKind::of(cause.unwrap_or(text))
+        ErrorKind::from_error_text(cause.unwrap_or(text))
     }
 }
 
@@ -137,12 +137,12 @@ pub enum ErrorReason {
 impl ErrorReply {
     /// Classifies the error by its code.
     pub fn kind(&self) -> ErrorKind {
-        ErrorKind::of(self.code())
+        ErrorKind::from_error_text(self.code())
     }
 
     /// Classifies the error by its wording. Prefer [`kind`](Self::kind) where the code is enough.
     pub fn reason(&self) -> ErrorReason {
-        ErrorReason::of(&self.to_string())
+        ErrorReason::from_error_text(&self.to_string())
     }
 
     /// Returns the nested error if this one reports why a transaction was discarded.
@@ -159,12 +159,12 @@ impl ErrorReply {
 
 impl ErrorReason {
     /// Classifies an encoded reply. Returns `None` if the reply is not an error.
-    pub fn of_reply(reply: &[u8]) -> Option<ErrorReason> {
+    pub fn from_reply(reply: &[u8]) -> Option<ErrorReason> {
         let text = reply.strip_prefix(b"-")?.trim_ascii_end();
-        Some(ErrorReason::of(&String::from_utf8_lossy(text)))
+        Some(ErrorReason::from_error_text(&String::from_utf8_lossy(text)))
     }
 
-    fn of(text: &str) -> ErrorReason {
+    fn from_error_text(text: &str) -> ErrorReason {
         match text {
             SEARCH_TIMEOUT => ErrorReason::SearchTimeout,
             text if text.starts_with("EXECABORT Transaction discarded because of previous") => {
@@ -195,17 +195,17 @@ mod tests {
 
     #[test]
     fn only_the_whole_first_word_of_an_error_is_its_code() {
-        assert_eq!(ErrorKind::of("BUSY running a script"), ErrorKind::Busy);
-        assert_eq!(ErrorKind::of("BUSYKEY the key exists"), ErrorKind::Other);
-        assert_eq!(ErrorKind::of_reply(b"-OOM no memory\r\n"), Some(ErrorKind::OutOfMemory));
-        assert_eq!(ErrorKind::of_reply(b"+OOM no memory\r\n"), None);
+        assert_eq!(ErrorKind::from_error_text("BUSY running a script"), ErrorKind::Busy);
+        assert_eq!(ErrorKind::from_error_text("BUSYKEY the key exists"), ErrorKind::Other);
+        assert_eq!(ErrorKind::from_reply(b"-OOM no memory\r\n"), Some(ErrorKind::OutOfMemory));
+        assert_eq!(ErrorKind::from_reply(b"+OOM no memory\r\n"), None);
     }
 
     #[test]
     fn the_cause_of_a_discarded_transaction_is_the_nested_error() {
         let text = "EXECABORT Transaction discarded because of: MISCONF the disk is full";
-        assert_eq!(ErrorKind::of(text), ErrorKind::Other);
-        assert_eq!(ErrorKind::of_cause(text), ErrorKind::DiskFull);
+        assert_eq!(ErrorKind::from_error_text(text), ErrorKind::Other);
+        assert_eq!(ErrorKind::from_root_cause(text), ErrorKind::DiskFull);
         assert_eq!(ErrorReply::new(text).abort_cause().unwrap().kind(), ErrorKind::DiskFull);
     }
 

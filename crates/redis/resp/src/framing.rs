@@ -9,7 +9,7 @@
 
 /// Returns whether `bytes` contains exactly one reply, optionally preceded by push messages.
 #[inline(always)]
-pub fn is_one_reply(bytes: &[u8]) -> bool {
+pub fn is_single_reply(bytes: &[u8]) -> bool {
     match bytes {
         [] => false,
         [b'*' | b'%' | b'~' | b'>' | b'|', ..] => has_stated_elements(bytes),
@@ -18,7 +18,7 @@ pub fn is_one_reply(bytes: &[u8]) -> bool {
     }
 }
 
-/// Implements [`is_one_reply`] for input that starts with an aggregate header.
+/// Implements [`is_single_reply`] for input that starts with an aggregate header.
 fn has_stated_elements(mut bytes: &[u8]) -> bool {
     // `replies` counts the top-level replies seen so far. We also track how many elements the
     // current reply is still missing.
@@ -78,7 +78,7 @@ mod tests {
             "|1\r\n+a\r\n+b\r\n$1\r\nc\r\n",
             ">2\r\n+a\r\n+b\r\n=5\r\ntxt:a\r\n",
         ] {
-            assert!(is_one_reply(reply.as_bytes()), "{reply:?}");
+            assert!(is_single_reply(reply.as_bytes()), "{reply:?}");
         }
     }
 
@@ -100,7 +100,7 @@ mod tests {
             "|1\r\n+a\r\n+b\r\n",
             ">1\r\n+a\r\n",
         ] {
-            assert!(!is_one_reply(reply.as_bytes()), "{reply:?}");
+            assert!(!is_single_reply(reply.as_bytes()), "{reply:?}");
         }
     }
 }

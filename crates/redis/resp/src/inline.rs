@@ -8,7 +8,7 @@ pub struct UnbalancedQuotes;
 /// Splits a line on whitespace and calls `word` for each argument. Supports `"…"` with the escapes
 /// `\n \r \t \b \a \xHH`, and `'…'` with `\'`. Fails if a quote is unclosed or a closing quote is
 /// followed by anything but whitespace.
-pub fn split(line: &[u8], mut word: impl FnMut(&[u8])) -> Result<(), UnbalancedQuotes> {
+pub fn split_arguments(line: &[u8], mut word: impl FnMut(&[u8])) -> Result<(), UnbalancedQuotes> {
     let mut rest = line;
     let mut text = Vec::new();
     loop {

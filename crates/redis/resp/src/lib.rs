@@ -39,10 +39,10 @@ mod tests;
 
 pub use args::{Args, Arguments, OwnedRequest};
 pub use command::{Command, cmd};
-pub use counted::{CountedItems, ItemsSavepoint};
+pub use counted::{ItemsSavepoint, ReplyItemBuffer};
 pub use error_kind::{EXEC_ABORT_PREFIX, ErrorKind, ErrorReason, SEARCH_TIMEOUT};
-pub use framing::is_one_reply;
-pub use inline::{UnbalancedQuotes, split as split_inline};
+pub use framing::is_single_reply;
+pub use inline::{UnbalancedQuotes, split_arguments as split_inline};
 pub use lookahead::RequestLookahead;
 pub use part::ReplyToken;
 pub use reply::{BufferBudget, Protocol, Reply, ReplyFragment, ReplySavepoint};

@@ -35,7 +35,7 @@ impl<'a> ReplyToken<'a> {
     /// Consumes the next token from `bytes`. Returns `None` if it is incomplete or invalid, or if
     /// it is a push message or attribute, which no command returns.
     #[inline]
-    pub fn take(bytes: &mut &'a [u8]) -> Option<ReplyToken<'a>> {
+    pub fn parse_next(bytes: &mut &'a [u8]) -> Option<ReplyToken<'a>> {
         let (kind, rest) = bytes.split_first()?;
         let end = memchr(b'\n', rest)?;
         let line = rest[..end].strip_suffix(b"\r")?;

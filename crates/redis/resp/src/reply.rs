@@ -30,7 +30,7 @@ pub enum Protocol {
 
 impl Protocol {
     /// Returns the protocol version as a number.
-    pub fn number(self) -> i64 {
+    pub fn version_number(self) -> i64 {
         match self {
             Protocol::Two => 2,
             Protocol::Three => 3,
@@ -212,12 +212,12 @@ impl<'a> Reply<'a> {
     /// too large.
     #[inline]
     pub fn check_overflow(&mut self) -> bool {
-        self.is_truncated() || !self.check_room_for(0)
+        self.is_truncated() || !self.check_capacity(0)
     }
 
     /// Returns whether the reply may grow by `more` bytes, and marks it as
     /// [truncated](Reply::is_truncated) if not. Call this before building a large element.
-    pub fn check_room_for(&mut self, more: usize) -> bool {
+    pub fn check_capacity(&mut self, more: usize) -> bool {
         let is_left = self.budget.is_none_or(|BufferBudget { used, limit }| {
             more < MIN_CHARGED_GROWTH || used.load(Ordering::Relaxed).saturating_add(more) <= limit
         });
@@ -226,7 +226,7 @@ impl<'a> Reply<'a> {
 
     /// Creates a fragment to be appended later. Its length limit is the space currently remaining
     /// in this reply.
-    pub fn fragment(&self) -> ReplyFragment<'a> {
+    pub fn new_fragment(&self) -> ReplyFragment<'a> {
         let Reply { protocol, budget, .. } = *self;
         let most = self.most.saturating_sub(self.out.len());
         ReplyFragment {
@@ -339,7 +339,7 @@ impl<'a> Reply<'a> {
     }
 
     /// Writes a simple string, which must not contain line breaks.
-    pub fn simple(&mut self, text: &str) {
+    pub fn simple_string(&mut self, text: &str) {
         debug_assert!(!text.contains(['\r', '\n']));
         self.out.push(b'+');
         self.out.extend_from_slice(text.as_bytes());
@@ -370,7 +370,7 @@ impl<'a> Reply<'a> {
     }
 
     /// Writes a non-negative integer, such as a count or a length.
-    pub fn count(&mut self, number: usize) {
+    pub fn unsigned_integer(&mut self, number: usize) {
         self.integer(i64::try_from(number).unwrap_or(i64::MAX));
     }
 
@@ -418,7 +418,7 @@ impl<'a> Reply<'a> {
         items: impl IntoIterator<Item: AsRef<[u8]>, IntoIter: ExactSizeIterator>,
     ) {
         let items = items.into_iter();
-        self.array(items.len());
+        self.array_header(items.len());
         items.for_each(|item| self.bulk(item.as_ref()));
     }
 
@@ -440,12 +440,12 @@ impl<'a> Reply<'a> {
     }
 
     /// Writes an array header. The caller must then write `length` elements.
-    pub fn array(&mut self, length: usize) {
+    pub fn array_header(&mut self, length: usize) {
         self.header(b'*', length as i64);
     }
 
     /// Writes a map header. The caller must then write `length` key-value pairs.
-    pub fn map(&mut self, length: usize) {
+    pub fn map_header(&mut self, length: usize) {
         match self.protocol {
             Protocol::Two => self.header(b'*', 2 * length as i64),
             Protocol::Three => self.header(b'%', length as i64),
@@ -455,13 +455,13 @@ impl<'a> Reply<'a> {
     /// Writes a map key. The caller must then write its value, as in
     /// `reply.field("length").count(3)`.
     #[must_use = "the value must follow"]
-    pub fn field(&mut self, name: &str) -> &mut Self {
+    pub fn map_key(&mut self, name: &str) -> &mut Self {
         self.bulk(name.as_bytes());
         self
     }
 
     /// Writes a set header. The caller must then write `length` elements.
-    pub fn set(&mut self, length: usize) {
+    pub fn set_header(&mut self, length: usize) {
         match self.protocol {
             Protocol::Two => self.header(b'*', length as i64),
             Protocol::Three => self.header(b'~', length as i64),
@@ -469,7 +469,7 @@ impl<'a> Reply<'a> {
     }
 
     /// Writes the header of a push message. The caller must then write `length` elements.
-    pub fn push(&mut self, length: usize) {
+    pub fn push_header(&mut self, length: usize) {
         match self.protocol {
             Protocol::Two => self.header(b'*', length as i64),
             Protocol::Three => self.header(b'>', length as i64),
@@ -479,15 +479,16 @@ impl<'a> Reply<'a> {
     /// Writes a floating-point number.
     pub fn double(&mut self, number: f64) {
         if let Some(whole) = crate::double::as_exact_integer(number) {
-            return self.double_text(crate::integer::IntegerText::from_i64(whole).as_bytes());
+            return self
+                .preformatted_double(crate::integer::IntegerText::from_i64(whole).as_bytes());
         }
         let mut text = Vec::with_capacity(24);
         crate::double::write_f64(&mut text, number);
-        self.double_text(&text);
+        self.preformatted_double(&text);
     }
 
     /// Writes a floating-point number that is already formatted as text.
-    pub fn double_text(&mut self, text: &[u8]) {
+    pub fn preformatted_double(&mut self, text: &[u8]) {
         match self.protocol {
             Protocol::Two => self.bulk(text),
             Protocol::Three => {

@@ -279,7 +279,7 @@ impl Decoder {
         let line = bytes[..end].strip_suffix(b"\r").unwrap_or(&bytes[..end]);
         let ranges = &mut self.ranges;
         let text = &mut self.line;
-        inline::split(line, |word| {
+        inline::split_arguments(line, |word| {
             ranges.push((text.len() as u32, word.len() as u32));
             text.extend_from_slice(word);
         })

@@ -138,15 +138,15 @@ fn replies_are_encoded_according_to_the_protocol_version() {
     let write = |protocol| {
         let mut out = Vec::new();
         let mut reply = Reply::new(&mut out, protocol);
-        reply.map(1);
+        reply.map_header(1);
         reply.bulk(b"a\r\n");
         reply.null();
-        reply.set(2);
+        reply.set_header(2);
         reply.double(1.5);
         reply.boolean(true);
         reply.verbatim("hi");
         reply.null_array();
-        reply.array(0);
+        reply.array_header(0);
         reply.integer(-7);
         reply.error("ERR two\r\nlines");
         String::from_utf8(out).unwrap().replace("\r\n", " ")
@@ -190,7 +190,7 @@ proptest! {
     ) {
         let mut request = OwnedRequest::from_arguments(old.iter().map(Vec::as_slice));
         request.clear();
-        new.iter().for_each(|word| request.push([word, b""]));
+        new.iter().for_each(|word| request.push_concatenated([word, b""]));
         let (first, rest) = request.args().split_at(place);
         let both: Words = first.iter().chain(rest.iter()).map(<[u8]>::to_vec).collect();
         prop_assert_eq!(first.len(), place.min(new.len()));
@@ -201,7 +201,7 @@ proptest! {
     fn requests_round_trip(
         words in prop::collection::vec(prop::collection::vec(any::<u8>(), 0..300), 1..20),
     ) {
-        let packed = words.iter().collect::<Command>().packed();
+        let packed = words.iter().collect::<Command>().to_resp_bytes();
         let (found, used) = whole(&packed, &LIMITS);
         prop_assert_eq!(found, [words]);
         prop_assert_eq!(used, Ok(packed.len()));
@@ -300,7 +300,7 @@ fn reply() -> impl Strategy<Value = Value> {
 fn write(value: &Value, reply: &mut Reply<'_>) {
     match value {
         Value::Null => reply.null(),
-        Value::Simple(text) => reply.simple(text),
+        Value::Simple(text) => reply.simple_string(text),
         Value::Error(error) => reply.error(&error.to_string()),
         Value::Integer(number) => reply.integer(*number),
         Value::Bulk(bytes) => reply.bulk(bytes),
@@ -308,22 +308,22 @@ fn write(value: &Value, reply: &mut Reply<'_>) {
         Value::Boolean(truth) => reply.boolean(*truth),
         Value::Verbatim { text, .. } => reply.verbatim(text),
         Value::Array(values) => {
-            reply.array(values.len());
+            reply.array_header(values.len());
             write_all(values, reply);
         }
         Value::Set(values) => {
-            reply.set(values.len());
+            reply.set_header(values.len());
             write_all(values, reply);
         }
         Value::Map(pairs) => {
-            reply.map(pairs.len());
+            reply.map_header(pairs.len());
             write_pairs(pairs, reply);
         }
         // Encode the remaining types by hand instead of through the server's encoder.
         Value::BigNumber(digits) => write_line(format!("({digits}"), reply),
         Value::Push { kind, data } => {
             write_line(format!(">{}", data.len() + 1), reply);
-            reply.simple(kind);
+            reply.simple_string(kind);
             write_all(data, reply);
         }
         Value::Attribute { data, attributes } => {
@@ -355,7 +355,7 @@ fn write_line(line: String, reply: &mut Reply<'_>) {
 /// Parses the reply at the start of `bytes` token by token.
 fn by_parts(bytes: &mut &[u8]) -> Option<Value> {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-    Some(match ReplyToken::take(bytes)? {
+    Some(match ReplyToken::parse_next(bytes)? {
         ReplyToken::Null => Value::Null,
         ReplyToken::Simple(line) => Value::Simple(text(line)),
         ReplyToken::Error(line) => Value::Error(ErrorReply::new(text(line))),
@@ -396,7 +396,7 @@ fn contains_push_or_attribute(value: &Value) -> bool {
 fn an_invalid_part_is_refused() {
     let invalid = ["", ":1", ":1\n", ":x\r\n", "$3\r\nab", "$1\r\nabc\r\n", "$-2\r\n", "#x\r\n"];
     for bytes in invalid {
-        assert_eq!(ReplyToken::take(&mut bytes.as_bytes()), None, "{bytes:?}");
+        assert_eq!(ReplyToken::parse_next(&mut bytes.as_bytes()), None, "{bytes:?}");
     }
 }
 

@@ -91,7 +91,7 @@ impl<R: BufRead> AofCommandReader<R> {
     }
 
     /// Returns the underlying reader.
-    pub fn source(&mut self) -> &mut R {
+    pub fn get_mut(&mut self) -> &mut R {
         &mut self.from
     }
 
@@ -106,7 +106,7 @@ impl<R: BufRead> AofCommandReader<R> {
     /// # Errors
     /// Returns an [`AofReadError`] if the command cannot be read. The reader is unusable
     /// afterwards.
-    pub fn read(&mut self, out: &mut Vec<u8>) -> Result<u64, AofReadError> {
+    pub fn read_next_command(&mut self, out: &mut Vec<u8>) -> Result<u64, AofReadError> {
         let mut commands = 0;
         let start = out.len();
         let mut room = self.memory;
@@ -234,7 +234,7 @@ mod tests {
         let mut out = Vec::new();
         let mut count = 0;
         loop {
-            match commands.read(&mut out) {
+            match commands.read_next_command(&mut out) {
                 Ok(0) => return (String::from_utf8(out).unwrap(), count, None),
                 Ok(read) => count += read,
                 Err(error) => {
@@ -290,7 +290,7 @@ mod tests {
         for long in [&format!("{MULTI}{short}"), &words, "*1\r\n$1000\r\n"] {
             let file = format!("{short}{long}");
             let mut commands = AofCommandReader::new(file.as_bytes(), 0).with_memory_limit(1000);
-            let error = (0..21).find_map(|_| commands.read(&mut Vec::new()).err());
+            let error = (0..21).find_map(|_| commands.read_next_command(&mut Vec::new()).err());
             let start = short.len() as u64;
             assert!(matches!(error, Some(AofReadError::TooLong { offset }) if offset == start));
         }

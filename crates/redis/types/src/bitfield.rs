@@ -132,13 +132,14 @@ pub fn parse<A: AsRef<[u8]>>(
             }
             (b"set", [kind, offset, value, behind @ ..]) => {
                 let action =
-                    || Ok(BitfieldAction::Set(integer::expect_i64(value.as_ref())?, overflow));
+                    || Ok(BitfieldAction::Set(integer::try_parse_i64(value.as_ref())?, overflow));
                 steps.push(step(kind.as_ref(), offset.as_ref(), longest, action)?);
                 behind
             }
             (b"incrby", [kind, offset, by, behind @ ..]) => {
-                let action =
-                    || Ok(BitfieldAction::Increment(integer::expect_i64(by.as_ref())?, overflow));
+                let action = || {
+                    Ok(BitfieldAction::Increment(integer::try_parse_i64(by.as_ref())?, overflow))
+                };
                 steps.push(step(kind.as_ref(), offset.as_ref(), longest, action)?);
                 behind
             }
@@ -206,13 +207,13 @@ pub enum BitfieldChange {
 }
 
 /// Runs read-only subcommands, that is, a list for which [`has_writes`] returns `false`.
-pub fn read(value: &[u8], steps: &[BitfieldOperation]) -> Vec<Option<i64>> {
+pub fn run_read_operations(value: &[u8], steps: &[BitfieldOperation]) -> Vec<Option<i64>> {
     steps.iter().map(|step| Some(step.kind.load(value, step.offset))).collect()
 }
 
 /// Runs the subcommands in order. If any may write, the value first grows to contain the last bit
 /// that may be written. It keeps this length even if all writes fail.
-pub fn apply(value: &mut Vec<u8>, steps: &[BitfieldOperation]) -> BitfieldOutcome {
+pub fn apply_operations(value: &mut Vec<u8>, steps: &[BitfieldOperation]) -> BitfieldOutcome {
     let writing = steps.iter().filter(|step| step.action != BitfieldAction::Get);
     let needed = writing.map(|step| step.byte_range().end).max().unwrap_or(0);
     let mut change = BitfieldChange::None;

@@ -13,7 +13,8 @@ mod span;
 use std::collections::HashMap;
 
 pub use self::span::{
-    BitSearch, RangeUnit, Span, count, count_in_part, covering_byte_range, position,
+    BitSearch, RangeUnit, Span, count_set_bits, count_set_bits_in_chunk, covering_byte_range,
+    find_first_bit,
 };
 use super::integer;
 
@@ -92,14 +93,14 @@ pub fn parse_bitpos_bit(text: &[u8]) -> Result<Bit, BitError> {
 }
 
 /// Returns the bit at `offset`. Bits past the end of the value are clear.
-pub fn get(value: &[u8], offset: u64) -> Bit {
+pub fn get_bit(value: &[u8], offset: u64) -> Bit {
     let byte = usize::try_from(offset >> 3).ok().and_then(|place| value.get(place));
     byte.map_or(Bit::Clear, |byte| Bit::of(byte & mask(offset)))
 }
 
 /// Writes a bit and returns its previous state, zero-extending the value if necessary. The offset
 /// must have been validated by [`parse_offset`].
-pub fn set(value: &mut Vec<u8>, offset: u64, bit: Bit) -> Bit {
+pub fn set_bit(value: &mut Vec<u8>, offset: u64, bit: Bit) -> Bit {
     let place = (offset >> 3) as usize;
     if value.len() <= place {
         value.resize(place + 1, 0);
@@ -118,7 +119,7 @@ fn mask(offset: u64) -> u8 {
 
 /// A `BITOP` operation. `DIFF`, `DIFF1`, `ANDOR` and `ONE` were introduced in Redis 8.2.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Operation {
+pub enum BitOperation {
     /// Sets the bits that are set in all sources.
     And,
     /// Sets the bits that are set in at least one source.
@@ -139,7 +140,7 @@ pub enum Operation {
 
 /// An error in the arguments of `BITOP`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum OperationError {
+pub enum BitOperationError {
     /// An unknown operation.
     #[error("syntax error")]
     Unknown,
@@ -151,28 +152,28 @@ pub enum OperationError {
     TakesTwo(&'static str),
 }
 
-impl Operation {
+impl BitOperation {
     /// Parses an operation name and validates the number of sources.
     ///
     /// # Errors
     /// Fails if the operation is unknown or requires a different number of sources.
-    pub fn parse(name: &[u8], sources: usize) -> Result<Operation, OperationError> {
+    pub fn parse(name: &[u8], sources: usize) -> Result<BitOperation, BitOperationError> {
         let operation = match name.to_ascii_lowercase().as_slice() {
-            b"and" => Operation::And,
-            b"or" => Operation::Or,
-            b"xor" => Operation::Xor,
-            b"not" => Operation::Not,
-            b"diff" => Operation::Diff,
-            b"diff1" => Operation::Diff1,
-            b"andor" => Operation::AndOr,
-            b"one" => Operation::One,
-            _ => return Err(OperationError::Unknown),
+            b"and" => BitOperation::And,
+            b"or" => BitOperation::Or,
+            b"xor" => BitOperation::Xor,
+            b"not" => BitOperation::Not,
+            b"diff" => BitOperation::Diff,
+            b"diff1" => BitOperation::Diff1,
+            b"andor" => BitOperation::AndOr,
+            b"one" => BitOperation::One,
+            _ => return Err(BitOperationError::Unknown),
         };
         match operation {
-            Operation::Not if sources != 1 => Err(OperationError::NotTakesOne),
-            Operation::Diff if sources < 2 => Err(OperationError::TakesTwo("DIFF")),
-            Operation::Diff1 if sources < 2 => Err(OperationError::TakesTwo("DIFF1")),
-            Operation::AndOr if sources < 2 => Err(OperationError::TakesTwo("ANDOR")),
+            BitOperation::Not if sources != 1 => Err(BitOperationError::NotTakesOne),
+            BitOperation::Diff if sources < 2 => Err(BitOperationError::TakesTwo("DIFF")),
+            BitOperation::Diff1 if sources < 2 => Err(BitOperationError::TakesTwo("DIFF1")),
+            BitOperation::AndOr if sources < 2 => Err(BitOperationError::TakesTwo("ANDOR")),
             _ => Ok(operation),
         }
     }
@@ -187,7 +188,7 @@ impl Operation {
         let matters = |operand: &usize| {
             // Under XOR, two identical operands cancel out, but they still determine the length of
             // the result.
-            let most = if self == Operation::Xor { 2 - counts[operand] % 2 } else { 2 };
+            let most = if self == BitOperation::Xor { 2 - counts[operand] % 2 } else { 2 };
             let seen = seen.entry(*operand).or_insert(0);
             *seen += 1;
             *seen <= most
@@ -203,8 +204,8 @@ const BLOCK: usize = 4096;
 /// shorter sources are padded with zeros. If the result is empty, the caller must delete the
 /// destination key.
 ///
-/// The number of sources must be one that [`Operation::parse`] accepts.
-pub fn combine(operation: Operation, sources: &[&[u8]]) -> Vec<u8> {
+/// The number of sources must be one that [`BitOperation::parse`] accepts.
+pub fn apply_bit_operation(operation: BitOperation, sources: &[&[u8]]) -> Vec<u8> {
     let length = sources.iter().map(|source| source.len()).max().unwrap_or(0);
     let mut result = vec![0; length];
     let Some((first, others)) = sources.split_first() else { return result };
@@ -221,36 +222,36 @@ pub fn combine(operation: Operation, sources: &[&[u8]]) -> Vec<u8> {
 /// Computes one block of the result from the corresponding source slices. `block` must be zeroed
 /// and at least as long as each slice.
 fn combine_block<'a>(
-    operation: Operation,
+    operation: BitOperation,
     block: &mut [u8],
     first: &[u8],
     others: impl Iterator<Item = &'a [u8]>,
 ) {
     match operation {
-        Operation::And => {
+        BitOperation::And => {
             block[..first.len()].copy_from_slice(first);
             for other in others {
                 block[other.len()..].fill(0);
                 each(block, other, |byte, other| byte & other);
             }
         }
-        Operation::Or => {
+        BitOperation::Or => {
             block[..first.len()].copy_from_slice(first);
             others.for_each(|other| each(block, other, |byte, other| byte | other));
         }
-        Operation::Xor => {
+        BitOperation::Xor => {
             block[..first.len()].copy_from_slice(first);
             others.for_each(|other| each(block, other, |byte, other| byte ^ other));
         }
-        Operation::Not => {
+        BitOperation::Not => {
             block.fill(0xff);
             each(block, first, |_, first| !first);
         }
-        Operation::Diff | Operation::Diff1 | Operation::AndOr => {
+        BitOperation::Diff | BitOperation::Diff1 | BitOperation::AndOr => {
             others.for_each(|other| each(block, other, |byte, other| byte | other));
             match operation {
-                Operation::Diff1 => each(block, first, |any, first| any & !first),
-                Operation::Diff => {
+                BitOperation::Diff1 => each(block, first, |any, first| any & !first),
+                BitOperation::Diff => {
                     each(block, first, |any, first| first & !any);
                     block[first.len()..].fill(0);
                 }
@@ -260,7 +261,7 @@ fn combine_block<'a>(
                 }
             }
         }
-        Operation::One => set_in_one(block, first, others),
+        BitOperation::One => set_in_one(block, first, others),
     }
 }
 

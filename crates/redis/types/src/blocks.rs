@@ -37,13 +37,13 @@ mod tests;
 mod unpack;
 mod writer;
 
-use aryavarth::{Effect, ValueTag};
+use aryavarth::{ValueTag, WriteEffect};
 
 pub use self::edit::{BlockEdit, FillLevel};
 pub use self::format::{Block, BlockItem, InsertionOrder, StoredBlockItem};
-pub use self::pack::{Emit, SortedPacker};
-pub use self::unpack::{containing_record_key, elements_in, for_each_element};
-pub use self::writer::{RecordSink, emit_into, write_collection};
+pub use self::pack::{RecordCallback, SortedBlockPacker};
+pub use self::unpack::{containing_record_key, elements_in_range, for_each_element};
+pub use self::writer::{RecordSink, write_collection, write_records_to_sink};
 use crate::elements::{CollectionPart, ElementRef, suffix};
 
 /// Maximum combined length in bytes of the key suffix and value of an element stored in a block.
@@ -63,12 +63,12 @@ const MAX_EXPIRING_BLOCK_LENGTH: usize = 256;
 
 #[inline]
 fn is_in(key: &[u8], parts: &[CollectionPart]) -> bool {
-    parts.iter().any(|part| ElementRef { key, value: &[] }.is_in(*part))
+    parts.iter().any(|part| ElementRef { key, value: &[] }.belongs_to_part(*part))
 }
 
 /// Returns whether elements of the kind that `key` identifies can be packed into blocks.
 #[inline]
-pub fn part_uses_blocks(key: &[u8]) -> bool {
+pub fn supports_block_packing(key: &[u8]) -> bool {
     !is_in(
         key,
         &[
@@ -83,7 +83,7 @@ pub fn part_uses_blocks(key: &[u8]) -> bool {
 /// Returns whether the element with this key may be stored in a block, provided it is short enough.
 #[inline]
 pub fn may_be_in_block(key: &[u8]) -> bool {
-    part_uses_blocks(key)
+    supports_block_packing(key)
         && suffix(key).len() >= SHORTEST_SUFFIX
         && (!is_in(key, &[CollectionPart::Stream]) || crate::stream::is_packable(suffix(key)))
 }
@@ -114,13 +114,13 @@ fn is_hashed(key: &[u8]) -> bool {
 /// Returns the write that stores `value` in a record of its own, or that removes the record if
 /// `value` is `None`.
 #[inline]
-pub fn standalone_effect<'v>(key: &[u8], value: Option<&'v [u8]>) -> Effect<'v> {
+pub fn standalone_element_write<'v>(key: &[u8], value: Option<&'v [u8]>) -> WriteEffect<'v> {
     // Tag the chunks of a module value as plain values. They are too short to justify the index
     // memory that storing their keys would take.
     let tag = if is_in(key, &[CollectionPart::Body]) { ValueTag::PLAIN } else { ValueTag::ELEMENT };
-    value.map_or(Effect::Remove, |value| Effect::Set { value, tag, expires_at: None })
+    value.map_or(WriteEffect::Remove, |value| WriteEffect::Set { value, tag, expires_at: None })
 }
 
-fn block(value: &[u8]) -> Effect<'_> {
-    Effect::Set { value, tag: ValueTag::BLOCK, expires_at: None }
+fn block(value: &[u8]) -> WriteEffect<'_> {
+    WriteEffect::Set { value, tag: ValueTag::BLOCK, expires_at: None }
 }

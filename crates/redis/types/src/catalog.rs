@@ -46,17 +46,17 @@ pub struct IndexEntry {
 
 /// What to do when the catalog already contains an entry with the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum IfExists {
+pub enum ConflictPolicy {
     Refuse,
     Replace,
 }
 
-impl IfExists {
+impl ConflictPolicy {
     /// Returns the keyword for this policy in `FUNCTION RESTORE` and `FT._RESTORE`.
     pub fn keyword(self) -> &'static str {
         match self {
-            IfExists::Refuse => "APPEND",
-            IfExists::Replace => "REPLACE",
+            ConflictPolicy::Refuse => "APPEND",
+            ConflictPolicy::Replace => "REPLACE",
         }
     }
 }
@@ -90,21 +90,21 @@ impl CatalogEntry {
     }
 
     /// Returns the command that adds this entry to a server, replacing any entry of the same name.
-    pub fn command(&self) -> Command {
+    pub fn restore_command(&self) -> Command {
         match self {
             CatalogEntry::Library(code) => cmd("FUNCTION").arg("LOAD").arg("REPLACE").arg(code),
-            CatalogEntry::Index(index) => index.command(IfExists::Replace),
+            CatalogEntry::Index(index) => index.restore_command(ConflictPolicy::Replace),
         }
     }
 }
 
 impl IndexEntry {
     /// Iterates over the index's aliases and its name.
-    pub fn names(&self) -> impl Iterator<Item = &Vec<u8>> {
+    pub fn name_and_aliases(&self) -> impl Iterator<Item = &Vec<u8>> {
         self.aliases.iter().chain([&self.name])
     }
 
-    pub fn command(&self, if_exists: IfExists) -> Command {
+    pub fn restore_command(&self, if_exists: ConflictPolicy) -> Command {
         self.to_arguments().iter().fold(cmd("FT._RESTORE").arg(if_exists.keyword()), Command::arg)
     }
 

@@ -25,7 +25,7 @@ mod tests;
 use aryavarth::limits::MAX_VALUE_LENGTH;
 
 pub use self::loaded::PartiallyLoadedString;
-use super::elements::{Element, ElementRef, position_from_suffix, position_suffix};
+use super::elements::{Element, ElementRef, decode_position_suffix, encode_position_suffix};
 
 /// Chunk size in bytes used for small writes.
 pub const UNIT: usize = 512;
@@ -49,7 +49,7 @@ pub struct ChangedChunk<'a> {
 
 /// Returns the key suffix of the chunk at `position`.
 pub fn chunk_key_suffix(position: usize) -> [u8; 8] {
-    position_suffix(position as u64)
+    encode_position_suffix(position as u64)
 }
 
 /// Rounds a byte offset down to a multiple of `UNIT`.
@@ -71,10 +71,10 @@ pub fn split_into_chunks(string: &[u8], length: usize) -> impl Iterator<Item = (
 
 /// Reassembles a string from all of its chunks, which must be in order. Returns `None` if they are
 /// malformed.
-pub fn join(chunks: &mut dyn Iterator<Item = Element>) -> Option<Vec<u8>> {
+pub fn join_chunks(chunks: &mut dyn Iterator<Item = Element>) -> Option<Vec<u8>> {
     let mut string = Vec::new();
     for chunk in chunks {
-        string.resize(chunk_start_offset(chunk.borrowed(), string.len())?, 0);
+        string.resize(chunk_start_offset(chunk.as_element_ref(), string.len())?, 0);
         string.extend(chunk.value);
     }
     (!string.is_empty()).then_some(string)
@@ -93,16 +93,16 @@ pub fn is_sparse(string: &[u8]) -> bool {
 }
 
 /// Returns the position encoded in the key of a chunk or fragment.
-pub fn position_of(chunk: ElementRef<'_>) -> Option<usize> {
-    position_from_suffix(chunk.suffix())?.try_into().ok()
+pub fn chunk_position(chunk: ElementRef<'_>) -> Option<usize> {
+    decode_position_suffix(chunk.suffix())?.try_into().ok()
 }
 
 /// Returns the string offset at which a chunk or fragment starts, given that its predecessor ends
 /// at `end`. Returns `None` if it is malformed or overlaps the predecessor.
 pub fn chunk_start_offset(chunk: ElementRef<'_>, end: usize) -> Option<usize> {
-    let first = position_of(chunk)?;
+    let first = chunk_position(chunk)?;
     let length = chunk.value.len();
-    if fragments::POSITIONS.contains(&first) {
+    if fragments::FRAGMENT_POSITIONS.contains(&first) {
         return fragments::LENGTHS.contains(&length).then_some(end);
     }
     let is_valid = first.is_multiple_of(UNIT)

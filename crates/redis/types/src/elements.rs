@@ -37,7 +37,7 @@ use xxhash_rust::xxh3::xxh3_64;
 pub(crate) use self::compact::MAX_LISTPACK_TEXT;
 pub use self::compact::{CompactEncoding, CompactState};
 pub use self::consistency::{CollectionInconsistency, find_inconsistency};
-pub(crate) use self::consistency::{MultisetChecksum, require};
+pub(crate) use self::consistency::{MultisetChecksum, ensure_consistent};
 pub use self::list::ElementList;
 
 /// Length in bytes of the collection ID in an element key: the slot tag in braces, followed by the
@@ -49,14 +49,14 @@ const PREFIX_LENGTH: usize = ID_LENGTH + 1;
 const HASH_LENGTH: usize = 8;
 /// Maximum length of a field or member name in bytes. It leaves room in the key for the prefix and
 /// a hash or score.
-pub const MAX_NAME: usize = MAX_KEY_LENGTH - PREFIX_LENGTH - HASH_LENGTH;
+pub const MAX_ELEMENT_NAME_LENGTH: usize = MAX_KEY_LENGTH - PREFIX_LENGTH - HASH_LENGTH;
 
 /// Maximum number of bytes that an element's key adds to the length of its name.
 pub const KEY_OVERHEAD: usize = PREFIX_LENGTH + HASH_LENGTH;
 
 /// Values of up to this many bytes stay in a single record, which is rewritten in full on every
 /// partial update.
-pub const MAX_REWRITTEN_LENGTH: usize = 900;
+pub const MAX_UNSPLIT_LENGTH: usize = 900;
 /// Collections of at least this many bytes are split into elements even if they are never modified.
 pub const MIN_SPLIT_LENGTH: usize = 4 << 10;
 
@@ -67,24 +67,24 @@ pub enum CollectionPart {
     /// A back-reference to the client's key, encoded by [`encode_owner`]. It is the only element
     /// without a key suffix.
     Owner = 0,
-    /// Non-expiring hash fields, set members and sorted set members, keyed by [name](name_suffix).
+    /// Non-expiring hash fields, set members and sorted set members, keyed by [name](encode_name_suffix).
     /// For a sorted set, the value is the member's score.
     Names = 1,
-    /// An index of sorted set members, keyed by [score](score_suffix). The values are empty.
+    /// An index of sorted set members, keyed by [score](encode_score_suffix). The values are empty.
     Scores = 2,
-    /// The items of a list, keyed by [position](position_suffix).
+    /// The items of a list, keyed by [position](encode_position_suffix).
     Items = 3,
     /// All elements of a stream, each under its [element key](crate::stream::ElementKey).
     Stream = 4,
-    /// The chunks of a long string, keyed by the [offset](position_suffix) of their first byte.
+    /// The chunks of a long string, keyed by the [offset](encode_position_suffix) of their first byte.
     Chunks = 5,
-    /// Expiring hash fields, keyed by [name](name_suffix). Each value is prefixed with the field's
+    /// Expiring hash fields, keyed by [name](encode_name_suffix). Each value is prefixed with the field's
     /// [deadline](prefix_with_deadline).
     Expiring = 6,
     /// An index of expiring hash fields, keyed by [deadline](prefix_with_deadline) and then by
     /// name. The values are empty.
     Deadlines = 7,
-    /// The chunks of a [module-type](crate::module) value, keyed by [offset](position_suffix).
+    /// The chunks of a [module-type](crate::module) value, keyed by [offset](encode_position_suffix).
     Body = 8,
     /// The nodes of a [JSON document](crate::json::tree), keyed by node number.
     Nodes = 9,
@@ -125,7 +125,7 @@ impl CollectionId {
     }
 
     /// Returns the ID that this collection would have in the hash slot of `key`.
-    pub fn in_slot_of(self, key: &[u8]) -> CollectionId {
+    pub fn with_key_slot(self, key: &[u8]) -> CollectionId {
         CollectionId { slot_tag: slot_tag(Slot::for_key(key)), ..self }
     }
 
@@ -155,7 +155,7 @@ impl CollectionId {
         key
     }
 
-    /// Builds the full key of a named element, using the same suffix as [`name_suffix`].
+    /// Builds the full key of a named element, using the same suffix as [`encode_name_suffix`].
     pub fn named_element_key(self, part: CollectionPart, name: &[u8]) -> Vec<u8> {
         let mut key = Vec::with_capacity(KEY_OVERHEAD + name.len());
         key.extend_from_slice(&self.named_element_key_prefix(part, name));
@@ -209,7 +209,7 @@ impl CollectionId {
 
     /// Returns the key that an element of another collection would have if it were copied into this
     /// one.
-    pub fn key_for_copied_element(self, element: &[u8]) -> Vec<u8> {
+    pub fn rebase_element_key(self, element: &[u8]) -> Vec<u8> {
         let mut key = self.element_key(CollectionPart::Owner, &[]);
         key.truncate(ID_LENGTH);
         key.extend(element.get(ID_LENGTH..).unwrap_or_default());
@@ -219,7 +219,7 @@ impl CollectionId {
     /// Returns the key and value of the [owner record](CollectionPart::Owner), which points from
     /// this collection back to the client's `key`. It must be written in the same batch as `key`
     /// itself.
-    pub fn owner_record(self, keyspace: KeyspaceNumber, key: &[u8]) -> (Vec<u8>, Vec<u8>) {
+    pub fn encode_owner_record(self, keyspace: KeyspaceNumber, key: &[u8]) -> (Vec<u8>, Vec<u8>) {
         (self.element_key(CollectionPart::Owner, &[]), encode_owner(keyspace, key))
     }
 }
@@ -250,13 +250,13 @@ pub fn suffix(key: &[u8]) -> &[u8] {
 
 /// Builds the key suffix of a named element: the name's hash followed by the name. `HSCAN` relies
 /// on this hash order, which spreads names evenly.
-pub fn name_suffix(name: &[u8]) -> Vec<u8> {
+pub fn encode_name_suffix(name: &[u8]) -> Vec<u8> {
     [&xxh3_64(name).to_be_bytes(), name].concat()
 }
 
-/// Extracts the name from a key suffix built by [`name_suffix`].
+/// Extracts the name from a key suffix built by [`encode_name_suffix`].
 #[inline]
-pub fn name_from_suffix(suffix: &[u8]) -> &[u8] {
+pub fn decode_name_suffix(suffix: &[u8]) -> &[u8] {
     suffix.get(HASH_LENGTH..).unwrap_or_default()
 }
 
@@ -273,13 +273,13 @@ pub fn split_deadline(bytes: &[u8]) -> Option<(UnixMillis, &[u8])> {
 }
 
 /// Builds the key suffix of a sorted set member. These suffixes sort by score and then by member.
-pub fn score_suffix(score: f64, member: &[u8]) -> Vec<u8> {
+pub fn encode_score_suffix(score: f64, member: &[u8]) -> Vec<u8> {
     [&pack_score(score), member].concat()
 }
 
-/// Extracts the score and member from a key suffix built by [`score_suffix`].
+/// Extracts the score and member from a key suffix built by [`encode_score_suffix`].
 #[inline]
-pub fn score_and_member(suffix: &[u8]) -> Option<(f64, &[u8])> {
+pub fn decode_score_suffix(suffix: &[u8]) -> Option<(f64, &[u8])> {
     let (score, member) = suffix.split_first_chunk()?;
     Some((unpack_score(*score), member))
 }
@@ -305,12 +305,12 @@ pub const INITIAL_LIST_POSITION: u64 = 1 << 63;
 pub const LIST_POSITION_GAP: u64 = 1 << 20;
 
 /// Encodes a list item's position as its key suffix.
-pub fn position_suffix(position: u64) -> [u8; 8] {
+pub fn encode_position_suffix(position: u64) -> [u8; 8] {
     position.to_be_bytes()
 }
 
-/// Decodes a position from a key suffix built by [`position_suffix`].
-pub fn position_from_suffix(suffix: &[u8]) -> Option<u64> {
+/// Decodes a position from a key suffix built by [`encode_position_suffix`].
+pub fn decode_position_suffix(suffix: &[u8]) -> Option<u64> {
     suffix.try_into().ok().map(u64::from_be_bytes)
 }
 
@@ -322,7 +322,7 @@ pub struct Element {
 }
 
 impl Element {
-    pub fn borrowed(&self) -> ElementRef<'_> {
+    pub fn as_element_ref(&self) -> ElementRef<'_> {
         ElementRef { key: &self.key, value: &self.value }
     }
 
@@ -331,8 +331,8 @@ impl Element {
     }
 
     /// Returns whether the element belongs to `part`.
-    pub fn is_in(&self, part: CollectionPart) -> bool {
-        self.borrowed().is_in(part)
+    pub fn belongs_to_part(&self, part: CollectionPart) -> bool {
+        self.as_element_ref().belongs_to_part(part)
     }
 }
 
@@ -351,7 +351,7 @@ impl<'e> ElementRef<'e> {
 
     /// Returns whether the element belongs to `part`.
     #[inline]
-    pub fn is_in(self, part: CollectionPart) -> bool {
+    pub fn belongs_to_part(self, part: CollectionPart) -> bool {
         self.key.get(ID_LENGTH) == Some(&(part as u8))
     }
 
@@ -407,7 +407,7 @@ mod tests {
             assert_eq!(Slot::for_key(&key), slot);
             assert_eq!(CollectionId::from_element_key(&key), Some(id));
             let named = id.named_element_key(CollectionPart::Names, b"name");
-            assert_eq!(named, id.element_key(CollectionPart::Names, &name_suffix(b"name")));
+            assert_eq!(named, id.element_key(CollectionPart::Names, &encode_name_suffix(b"name")));
             assert_eq!(CollectionId::from_root(&id.encode_plain_root()), Some(id));
             assert!(
                 key < id.part_end_key(CollectionPart::Names)
@@ -419,14 +419,13 @@ mod tests {
             );
 
             assert!(id.shares_slot_with(&key));
-            let moved = id.in_slot_of(b"other");
+            let moved = id.with_key_slot(b"other");
             assert!(
                 moved.shares_slot_with(b"other")
-                    && Slot::for_key(&moved.key_for_copied_element(&key))
-                        == Slot::for_key(b"other")
+                    && Slot::for_key(&moved.rebase_element_key(&key)) == Slot::for_key(b"other")
             );
             assert_eq!(
-                moved.key_for_copied_element(&key),
+                moved.rebase_element_key(&key),
                 moved.element_key(CollectionPart::Names, b"name")
             );
         }

@@ -17,7 +17,7 @@ use rustc_apfloat::ieee::{Quad, X87DoubleExtended};
 use rustc_apfloat::{Float as _, FloatConvert as _, Round, Status};
 
 /// Maximum length of a number, in bytes of text.
-pub const LONGEST_NUMBER: usize = 5 * 1024 - 1;
+pub const MAX_FLOAT_TEXT_LENGTH: usize = 5 * 1024 - 1;
 
 /// Number of significant digits that [`limit_digits`] keeps.
 const EXACT_DIGITS: usize = 1000;
@@ -44,7 +44,7 @@ impl Float {
     pub const ZERO: Float = Float(X87DoubleExtended::ZERO);
 
     /// Returns the largest finite number.
-    pub fn largest() -> Float {
+    pub fn max_finite() -> Float {
         Float(X87DoubleExtended::largest())
     }
 
@@ -61,7 +61,7 @@ impl Float {
     /// # Errors
     /// Returns [`FloatError::NotAFloat`] if the text is malformed, too long or out of range.
     pub fn parse(text: &[u8]) -> Result<Float, FloatError> {
-        if text.len() > LONGEST_NUMBER {
+        if text.len() > MAX_FLOAT_TEXT_LENGTH {
             return Err(FloatError::NotAFloat);
         }
         parse(text).map(Float).ok_or(FloatError::NotAFloat)
@@ -71,7 +71,7 @@ impl Float {
     ///
     /// # Errors
     /// Returns [`FloatError::NotFinite`] if the sum or either operand is infinite.
-    pub fn plus(self, other: Float) -> Result<Float, FloatError> {
+    pub fn checked_add(self, other: Float) -> Result<Float, FloatError> {
         let sum = (self.0 + other.0).value;
         sum.is_finite().then_some(Float(sum)).ok_or(FloatError::NotFinite)
     }
@@ -84,7 +84,7 @@ impl Float {
 
     /// Appends the decimal text that is both stored and sent to the client. Writes nothing for
     /// infinity, which an increment never produces.
-    pub fn write(self, out: &mut Vec<u8>) {
+    pub fn write_decimal(self, out: &mut Vec<u8>) {
         let size = self.0.abs();
         if size.is_infinite() {
             return;
@@ -105,9 +105,9 @@ impl Float {
 /// Fails if either operand is not a number or the sum is out of range.
 pub fn increment(value: Option<&[u8]>, by: &[u8]) -> Result<Vec<u8>, FloatError> {
     let value = value.map_or(Ok(Float::ZERO), Float::parse)?;
-    let sum = value.plus(Float::parse(by)?)?;
+    let sum = value.checked_add(Float::parse(by)?)?;
     let mut text = Vec::new();
-    sum.write(&mut text);
+    sum.write_decimal(&mut text);
     Ok(text)
 }
 

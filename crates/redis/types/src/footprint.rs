@@ -114,9 +114,9 @@ pub fn record_footprint(key: &[u8], tag: ValueTag, value: MeasuredValue<'_>) -> 
 
 /// Returns the accounted size of one element of a large collection.
 pub fn element_footprint(key: &[u8], value: MeasuredValue<'_>) -> u64 {
-    let is_in = |part| ElementRef { key, value: &[] }.is_in(part);
+    let is_in = |part| ElementRef { key, value: &[] }.belongs_to_part(part);
     let suffix = elements::suffix(key);
-    let name = elements::name_from_suffix(suffix);
+    let name = elements::decode_name_suffix(suffix);
     if is_in(CollectionPart::Names) {
         match value.length {
             0 => member(name),
@@ -157,7 +157,7 @@ pub fn element_footprint(key: &[u8], value: MeasuredValue<'_>) -> u64 {
 /// Returns the accounted size of a sorted set member's entry in the score index. `packed` starts
 /// with the encoded score.
 pub fn score_index_footprint(packed: &[u8]) -> u64 {
-    elements::score_and_member(packed).map_or(0, |(it, _)| score(it) - LEAST_ITEM)
+    elements::decode_score_suffix(packed).map_or(0, |(it, _)| score(it) - LEAST_ITEM)
 }
 
 fn item(text: &[u8]) -> u64 {

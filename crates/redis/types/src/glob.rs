@@ -15,7 +15,7 @@
 //!   from -1 to 97.
 //! - A `\` at the end of the pattern matches itself.
 //! - The empty string is matched only by the empty pattern, not even by `*`. Commands that list
-//!   keys nevertheless return every key for `*`, a case that [`prefix`] detects.
+//!   keys nevertheless return every key for `*`, a case that [`literal_prefix`] detects.
 //!
 //! Clients choose the patterns, so matching must not backtrack. A pattern is instead split at its
 //! stars into fixed-length segments:
@@ -30,7 +30,7 @@
 //! segment. A `?` at either end of such a segment simply skips a byte.
 //!
 //! [`check`] limits the number of these elements, so that matching a client's pattern takes time
-//! linear in the input. [`Pattern::estimated_steps`] estimates that time for callers that match
+//! linear in the input. [`Pattern::estimated_match_cost`] estimates that time for callers that match
 //! many patterns or long inputs.
 
 use memchr::memmem;
@@ -47,10 +47,10 @@ const SHORT: usize = 32;
 /// Maximum total length of the pattern segments that lie between two `*` and contain `?` or a
 /// character class. Enforced by [`check_complexity`].
 const MAX_SEARCHED_SETS: usize = 256;
-/// The fixed cost of one match in [steps](Pattern::estimated_steps), in addition to the cost per
+/// The fixed cost of one match in [steps](Pattern::estimated_match_cost), in addition to the cost per
 /// input byte.
 const STEPS_OF_CALL: usize = 64;
-/// Number of [steps](Pattern::estimated_steps) that take about a millisecond.
+/// Number of [steps](Pattern::estimated_match_cost) that take about a millisecond.
 pub const STEPS_PER_MILLISECOND: usize = 1 << 20;
 
 /// The error for a pattern whose matching time would be proportional to the pattern length times
@@ -98,7 +98,7 @@ pub fn check_complexity(pattern: &[u8]) -> Result<(), PatternTooComplex> {
 
 /// The literal prefix shared by all strings that match a pattern.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Prefix<'pattern> {
+pub enum LiteralPrefix<'pattern> {
     /// The pattern is `*`, for which key listing commands return every key. That includes the empty
     /// key, which [`matches()`] rejects.
     Every,
@@ -109,13 +109,13 @@ pub enum Prefix<'pattern> {
 }
 
 /// Returns the literal prefix shared by all strings that match `pattern`.
-pub fn prefix(pattern: &[u8]) -> Prefix<'_> {
+pub fn literal_prefix(pattern: &[u8]) -> LiteralPrefix<'_> {
     if pattern == b"*" {
-        return Prefix::Every;
+        return LiteralPrefix::Every;
     }
     match pattern.iter().position(|byte| matches!(byte, b'*' | b'?' | b'[' | b'\\')) {
-        Some(end) => Prefix::Opens(&pattern[..end]),
-        None => Prefix::Exact(pattern),
+        Some(end) => LiteralPrefix::Opens(&pattern[..end]),
+        None => LiteralPrefix::Exact(pattern),
     }
 }
 
@@ -212,12 +212,12 @@ impl Pattern {
 
     /// Estimates the worst-case cost of matching `length` bytes of text. One step takes about a
     /// nanosecond.
-    pub fn estimated_steps(&self, length: usize) -> usize {
+    pub fn estimated_match_cost(&self, length: usize) -> usize {
         STEPS_OF_CALL + 2 * self.text.len().min(length) + length * self.steps_of_byte
     }
 
     /// Returns whether matching a string takes much longer than copying it.
-    pub fn is_slow(&self) -> bool {
+    pub fn is_expensive_to_match(&self) -> bool {
         self.steps_of_byte > 1
     }
 
@@ -619,7 +619,7 @@ mod tests {
             "*?".repeat(50_000),
         ] {
             assert_eq!(super::check_complexity(accepted.as_bytes()), Ok(()));
-            assert!(!Pattern::new(accepted.as_bytes()).is_slow());
+            assert!(!Pattern::new(accepted.as_bytes()).is_expensive_to_match());
         }
         assert_eq!(super::check_complexity(format!("*{pairs}*").as_bytes()), Ok(()));
         for refused in [format!("*a{any}b*"), format!("*{pairs}b*"), "*[ab]".repeat(300)] {
@@ -642,12 +642,12 @@ mod tests {
 
     #[test]
     fn prefixes() {
-        assert_eq!(prefix(b"*"), Prefix::Every);
-        assert_eq!(prefix(b""), Prefix::Exact(b""));
-        assert_eq!(prefix(b"user:1"), Prefix::Exact(b"user:1"));
-        assert_eq!(prefix(b"user:*"), Prefix::Opens(b"user:"));
-        assert_eq!(prefix(br"us\er"), Prefix::Opens(b"us"));
-        assert_eq!(prefix(b"a[b]"), Prefix::Opens(b"a"));
+        assert_eq!(literal_prefix(b"*"), LiteralPrefix::Every);
+        assert_eq!(literal_prefix(b""), LiteralPrefix::Exact(b""));
+        assert_eq!(literal_prefix(b"user:1"), LiteralPrefix::Exact(b"user:1"));
+        assert_eq!(literal_prefix(b"user:*"), LiteralPrefix::Opens(b"user:"));
+        assert_eq!(literal_prefix(br"us\er"), LiteralPrefix::Opens(b"us"));
+        assert_eq!(literal_prefix(b"a[b]"), LiteralPrefix::Opens(b"a"));
     }
 
     /// Matches `byte` against the pattern's first element, which is not a star, and returns the
@@ -697,10 +697,10 @@ mod tests {
             let pattern = pattern.as_bytes();
             let text = text.as_bytes();
             if matches(pattern, text) {
-                match prefix(pattern) {
-                    Prefix::Every => {}
-                    Prefix::Opens(start) => prop_assert!(text.starts_with(start)),
-                    Prefix::Exact(only) => prop_assert_eq!(only, text),
+                match literal_prefix(pattern) {
+                    LiteralPrefix::Every => {}
+                    LiteralPrefix::Opens(start) => prop_assert!(text.starts_with(start)),
+                    LiteralPrefix::Exact(only) => prop_assert_eq!(only, text),
                 }
             }
         }

@@ -54,7 +54,7 @@ pub fn parse_u64(text: &[u8]) -> Option<u64> {
 ///
 /// # Errors
 /// Returns [`NotAnInteger`] if `text` is invalid or out of range.
-pub fn expect_i64(text: &[u8]) -> Result<i64, NotAnInteger> {
+pub fn try_parse_i64(text: &[u8]) -> Result<i64, NotAnInteger> {
     parse_i64(text).ok_or(NotAnInteger)
 }
 
@@ -107,7 +107,7 @@ mod tests {
         assert_eq!(parse_u64(b"99999999999999999999"), None);
         assert_eq!(parse_u64(b"184467440737095516150"), None);
         assert_eq!(parse_u64(b"-1"), None);
-        assert_eq!(expect_i64(b"x"), Err(NotAnInteger));
+        assert_eq!(try_parse_i64(b"x"), Err(NotAnInteger));
     }
 
     #[test]

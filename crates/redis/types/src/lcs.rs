@@ -56,7 +56,11 @@ pub struct Matches {
 ///
 /// # Errors
 /// Returns the error from `proceed` if it cancels the computation.
-pub fn length<E>(first: &[u8], second: &[u8], proceed: CancellationCheck<'_, E>) -> Result<u32, E> {
+pub fn subsequence_length<E>(
+    first: &[u8],
+    second: &[u8],
+    proceed: CancellationCheck<'_, E>,
+) -> Result<u32, E> {
     fill(first, second, proceed, |_, _| ())
 }
 
@@ -64,12 +68,12 @@ pub fn length<E>(first: &[u8], second: &[u8], proceed: CancellationCheck<'_, E>)
 ///
 /// # Errors
 /// Returns the error from `proceed` if it cancels the computation.
-pub fn sequence<E>(
+pub fn longest_common_subsequence<E>(
     first: &[u8],
     second: &[u8],
     proceed: CancellationCheck<'_, E>,
 ) -> Result<Vec<u8>, E> {
-    let Matches { mut matches, length } = matches(first, second, 0, proceed)?;
+    let Matches { mut matches, length } = find_matching_ranges(first, second, 0, proceed)?;
     matches.reverse();
     let mut sequence = Vec::with_capacity(length as usize);
     for run in matches {
@@ -83,7 +87,7 @@ pub fn sequence<E>(
 ///
 /// # Errors
 /// Returns the error from `proceed` if it cancels the computation.
-pub fn matches<E>(
+pub fn find_matching_ranges<E>(
     first: &[u8],
     second: &[u8],
     shortest: usize,
@@ -204,29 +208,41 @@ mod tests {
     fn documented_example() {
         let one = b"ohmytext";
         let other = b"mynewtext";
-        assert_eq!(sequence(one, other, &mut always).unwrap(), b"mytext");
-        assert_eq!(length(one, other, &mut always), Ok(6));
+        assert_eq!(longest_common_subsequence(one, other, &mut always).unwrap(), b"mytext");
+        assert_eq!(subsequence_length(one, other, &mut always), Ok(6));
         let both = vec![run(4..=7, 5..=8), run(2..=3, 0..=1)];
-        assert_eq!(matches(one, other, 0, &mut always), Ok(Matches { matches: both, length: 6 }));
+        assert_eq!(
+            find_matching_ranges(one, other, 0, &mut always),
+            Ok(Matches { matches: both, length: 6 })
+        );
         let long = vec![run(4..=7, 5..=8)];
-        assert_eq!(matches(one, other, 4, &mut always), Ok(Matches { matches: long, length: 6 }));
-        assert_eq!(matches(one, other, 5, &mut always), Ok(Matches { matches: vec![], length: 6 }));
+        assert_eq!(
+            find_matching_ranges(one, other, 4, &mut always),
+            Ok(Matches { matches: long, length: 6 })
+        );
+        assert_eq!(
+            find_matching_ranges(one, other, 5, &mut always),
+            Ok(Matches { matches: vec![], length: 6 })
+        );
     }
 
     #[test]
     fn nothing_in_common() {
         for (one, other) in [(&b""[..], &b""[..]), (b"abc", b""), (b"", b"abc"), (b"abc", b"xyz")] {
-            assert_eq!(sequence(one, other, &mut always).unwrap(), b"");
+            assert_eq!(longest_common_subsequence(one, other, &mut always).unwrap(), b"");
             let none = Matches { matches: vec![], length: 0 };
-            assert_eq!(matches(one, other, 0, &mut always), Ok(none));
+            assert_eq!(find_matching_ranges(one, other, 0, &mut always), Ok(none));
         }
     }
 
     #[test]
     fn ties_go_as_in_redis() {
-        assert_eq!(sequence(b"ab", b"ba", &mut always).unwrap(), b"b");
-        assert_eq!(sequence(b"abcabc", b"cbacba", &mut always).unwrap(), b"cbc");
-        assert_eq!(matches(b"ab", b"ba", 0, &mut always).unwrap().matches, [run(1..=1, 0..=0)]);
+        assert_eq!(longest_common_subsequence(b"ab", b"ba", &mut always).unwrap(), b"b");
+        assert_eq!(longest_common_subsequence(b"abcabc", b"cbacba", &mut always).unwrap(), b"cbc");
+        assert_eq!(
+            find_matching_ranges(b"ab", b"ba", 0, &mut always).unwrap().matches,
+            [run(1..=1, 0..=0)]
+        );
     }
 
     #[test]
@@ -245,8 +261,11 @@ mod tests {
             calls += 1;
             if calls < 3 { Ok(()) } else { Err("ended") }
         };
-        assert_eq!(length(&long, &long, &mut proceed), Err("ended"));
-        assert_eq!(sequence(&long[..1000], &long[..1000], &mut proceed), Err("ended"));
+        assert_eq!(subsequence_length(&long, &long, &mut proceed), Err("ended"));
+        assert_eq!(
+            longest_common_subsequence(&long[..1000], &long[..1000], &mut proceed),
+            Err("ended")
+        );
     }
 
     /// Computes the LCS with a full table as Redis does, as a reference implementation.
@@ -290,9 +309,9 @@ mod tests {
             let first = first.as_bytes();
             let second = second.as_bytes();
             let expected = slowly(first, second);
-            prop_assert_eq!(length(first, second, &mut always), Ok(expected.length));
-            prop_assert_eq!(sequence(first, second, &mut always).unwrap().len(), expected.length as usize);
-            prop_assert_eq!(matches(first, second, 0, &mut always), Ok(expected));
+            prop_assert_eq!(subsequence_length(first, second, &mut always), Ok(expected.length));
+            prop_assert_eq!(longest_common_subsequence(first, second, &mut always).unwrap().len(), expected.length as usize);
+            prop_assert_eq!(find_matching_ranges(first, second, 0, &mut always), Ok(expected));
         }
     }
 }

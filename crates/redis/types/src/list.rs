@@ -12,12 +12,12 @@ use std::ops::Range;
 
 use super::elements::{
     CollectionPart, Element, ElementSink, ElementSplitStatus, INITIAL_LIST_POSITION,
-    LIST_POSITION_GAP, position_suffix,
+    LIST_POSITION_GAP, encode_position_suffix,
 };
 use super::integer;
 use super::rdb::Object;
 use super::types::{Collection, RedisConvertible, ValueType};
-use super::validity::{self, ValueDefect};
+use super::validity::{self, ValueValidationError};
 
 /// Maximum size in bytes of a LEB128-encoded item length, which is enough for 32 bits.
 const MAX_WIDTH: usize = 5;
@@ -260,7 +260,7 @@ impl Collection for List {
         let positions = (INITIAL_LIST_POSITION..).step_by(LIST_POSITION_GAP as usize);
         positions
             .zip(self.items())
-            .for_each(|(at, item)| put(CollectionPart::Items, &position_suffix(at), item));
+            .for_each(|(at, item)| put(CollectionPart::Items, &encode_position_suffix(at), item));
         ElementSplitStatus::Yes
     }
 
@@ -300,21 +300,27 @@ impl RedisConvertible for List {
     }
 
     /// Validates the item count and the lengths stored before and after each item.
-    fn admit(self) -> Result<List, ValueDefect> {
+    fn admit(self) -> Result<List, ValueValidationError> {
         let mut rest = &self.packed[..];
         let mut count = 0;
         while let Some((length, width)) = unpack_length(rest.iter()) {
             let (Some(before), Some(behind)) =
                 (rest.get(..width), rest.get(width + length..2 * width + length))
             else {
-                return Err(ValueDefect::Malformed);
+                return Err(ValueValidationError::Malformed);
             };
-            validity::require(before.iter().eq(behind.iter().rev()), ValueDefect::Malformed)?;
+            validity::ensure_valid(
+                before.iter().eq(behind.iter().rev()),
+                ValueValidationError::Malformed,
+            )?;
             rest = &rest[2 * width + length..];
             count += 1;
         }
-        validity::require(rest.is_empty() && count == self.count, ValueDefect::Malformed)?;
-        validity::check_length(count).map(|()| self)
+        validity::ensure_valid(
+            rest.is_empty() && count == self.count,
+            ValueValidationError::Malformed,
+        )?;
+        validity::check_not_empty(count).map(|()| self)
     }
 }
 

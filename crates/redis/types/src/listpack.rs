@@ -42,7 +42,7 @@ impl<'a> Item<'a> {
     }
 
     /// Returns the item's integer value, parsing it if another program stored it as a string.
-    pub fn integer(self) -> Option<i64> {
+    pub fn to_integer(self) -> Option<i64> {
         match self {
             Item::Integer(number) => Some(number),
             Item::Text(text) => integer::parse_i64(text),
@@ -65,12 +65,12 @@ impl<'a> Item<'a> {
 pub const EMPTY: &[u8] = &[SHORTEST as u8, 0, 0, 0, 0, 0, END];
 
 /// Returns a new, empty listpack that can be extended with [`append`].
-pub fn empty() -> Vec<u8> {
+pub fn new_empty() -> Vec<u8> {
     EMPTY.to_vec()
 }
 
 /// Splits `bytes` into the leading listpack and the data that follows it.
-pub fn split(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
+pub fn split_leading_listpack(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let length = u32::from_le_bytes(*bytes.first_chunk()?) as usize;
     let (pack, rest) = bytes.split_at_checked(length)?;
     (length >= SHORTEST && pack.last() == Some(&END)).then_some((pack, rest))
@@ -79,7 +79,7 @@ pub fn split(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
 /// Returns whether a listpack is fully well-formed, checking its total length, its item count, and
 /// each item's header and trailing length.
 pub fn is_valid(pack: &[u8]) -> bool {
-    let Some((_, [])) = split(pack) else { return false };
+    let Some((_, [])) = split_leading_listpack(pack) else { return false };
     let mut rest = &pack[HEADER..];
     let mut found = 0;
     let mut back = Vec::new();
@@ -111,11 +111,11 @@ fn is_padded(length: usize, behind: &[u8]) -> bool {
 }
 
 /// Re-encodes a listpack to remove padded trailing lengths. Returns `None` if it contains none.
-pub fn without_padding(pack: &[u8]) -> Option<Vec<u8>> {
+pub fn strip_padding(pack: &[u8]) -> Option<Vec<u8>> {
     if pack.len() <= PADDED[0] {
         return None;
     }
-    let mut items = Items::of(pack);
+    let mut items = Items::from_listpack(pack);
     loop {
         let rest = pack.get(items.position()..)?;
         let (_, length) = decode(rest)?;
@@ -124,8 +124,8 @@ pub fn without_padding(pack: &[u8]) -> Option<Vec<u8>> {
         }
         items.next()?;
     }
-    let mut unpadded = empty();
-    append(&mut unpadded, Items::of(pack));
+    let mut unpadded = new_empty();
+    append(&mut unpadded, Items::from_listpack(pack));
     Some(unpadded)
 }
 
@@ -157,7 +157,7 @@ fn close(pack: &mut Vec<u8>, added: usize) {
 }
 
 /// Replaces the item at a [position](Items::position) by an integer.
-pub fn replace(pack: &mut Vec<u8>, position: usize, number: i64) {
+pub fn replace_with_integer(pack: &mut Vec<u8>, position: usize, number: i64) {
     let found = pack.get(position..).and_then(decode);
     let Some(length) = found.map(|(_, length)| length) else { return };
     // Fast path for counts and flags, whose old and new values usually both fit in one byte.
@@ -185,7 +185,7 @@ pub struct Items<'a> {
 }
 
 impl<'a> Items<'a> {
-    pub fn of(pack: &'a [u8]) -> Items<'a> {
+    pub fn from_listpack(pack: &'a [u8]) -> Items<'a> {
         Items { pack, position: HEADER }
     }
 
@@ -195,13 +195,13 @@ impl<'a> Items<'a> {
     }
 
     /// Consumes the next item and returns its value if it is an integer.
-    pub fn integer(&mut self) -> Option<i64> {
-        self.next()?.integer()
+    pub fn next_integer(&mut self) -> Option<i64> {
+        self.next()?.to_integer()
     }
 
     /// Consumes the next item as a count. Returns 0 if it is missing or not a non-negative integer.
     pub fn next_count(&mut self) -> usize {
-        self.integer().and_then(|number| usize::try_from(number).ok()).unwrap_or(0)
+        self.next_integer().and_then(|number| usize::try_from(number).ok()).unwrap_or(0)
     }
 
     /// Skips `count` items. Returns `None` if fewer remain.
@@ -327,7 +327,7 @@ mod tests {
 
     #[test]
     fn bytes_are_those_of_redis() {
-        let mut pack = empty();
+        let mut pack = new_empty();
         append(
             &mut pack,
             [
@@ -345,27 +345,30 @@ mod tests {
     fn trailing_lengths_round_trip() {
         for length in [0, 62, 63, 64, 126, 127, 4095, 4096, 16_377, 16_378, 16_379, 2_097_146] {
             let text = vec![b'x'; length];
-            let mut pack = empty();
+            let mut pack = new_empty();
             append(&mut pack, [Item::Text(&text), Item::Integer(7)]);
-            assert_eq!(Items::of(&pack).collect::<Vec<_>>(), [Item::Text(&text), Item::Integer(7)]);
+            assert_eq!(
+                Items::from_listpack(&pack).collect::<Vec<_>>(),
+                [Item::Text(&text), Item::Integer(7)]
+            );
         }
     }
 
     #[test]
     fn malformed_listpacks_are_rejected() {
         assert_eq!(
-            split(b"\x07\0\0\0\0\0\xffrest"),
-            Some((empty().as_slice(), b"rest".as_slice()))
+            split_leading_listpack(b"\x07\0\0\0\0\0\xffrest"),
+            Some((new_empty().as_slice(), b"rest".as_slice()))
         );
         for bytes in [b"".as_slice(), b"\x06\0\0\0\0\0", b"\x08\0\0\0\0\0\xff", b"\x07\0\0\0\0\0\0"]
         {
-            assert_eq!(split(bytes), None);
+            assert_eq!(split_leading_listpack(bytes), None);
         }
     }
 
     #[test]
     fn each_byte_besides_the_items_is_checked() {
-        let mut pack = empty();
+        let mut pack = new_empty();
         append(
             &mut pack,
             [Item::from_bytes(b"name"), Item::Integer(5000), Item::Text(&[b'x'; 200])],
@@ -382,11 +385,11 @@ mod tests {
     }
 
     fn integers(pack: &[u8]) -> Vec<i64> {
-        Items::of(pack).filter_map(Item::integer).collect()
+        Items::from_listpack(pack).filter_map(Item::to_integer).collect()
     }
 
     fn packed(numbers: &[i64]) -> Vec<u8> {
-        let mut pack = empty();
+        let mut pack = new_empty();
         append(&mut pack, numbers.iter().copied().map(Item::Integer));
         pack
     }
@@ -398,14 +401,14 @@ mod tests {
             let replaced = shifted(replaced);
             let mut numbers: Vec<i64> = numbers.into_iter().map(shifted).collect();
             let mut pack = packed(&numbers);
-            prop_assert_eq!(split(&pack), Some((pack.as_slice(), b"".as_slice())));
+            prop_assert_eq!(split_leading_listpack(&pack), Some((pack.as_slice(), b"".as_slice())));
             prop_assert_eq!(integers(&pack), numbers.clone());
 
             let middle = numbers.len() / 2;
-            let mut items = Items::of(&pack);
+            let mut items = Items::from_listpack(&pack);
             items.skip_items(middle);
             let position = items.position();
-            replace(&mut pack, position, replaced);
+            replace_with_integer(&mut pack, position, replaced);
             if let Some(number) = numbers.get_mut(middle) {
                 *number = replaced;
             }
@@ -414,10 +417,10 @@ mod tests {
 
         #[test]
         fn any_bytes_can_be_read(bytes: Vec<u8>) {
-            prop_assert!(Items::of(&bytes).count() <= bytes.len());
+            prop_assert!(Items::from_listpack(&bytes).count() <= bytes.len());
             let mut pack = [&[0; 4][..], &[0xff; 2], &bytes, &[END]].concat();
             write_length(&mut pack);
-            let items = Items::of(&pack).count();
+            let items = Items::from_listpack(&pack).count();
             prop_assert!(!is_valid(&pack) || items <= bytes.len());
         }
     }

@@ -25,7 +25,7 @@ pub enum RangeError {
 /// As in Redis, an index before the start is clamped to the first byte, so `-100 -99` selects the
 /// first byte of a five-byte value. The exception is two negative indexes in reverse order, which
 /// always give an empty range.
-pub fn resolve(start: i64, end: i64, length: usize) -> Range<usize> {
+pub fn resolve_byte_range(start: i64, end: i64, length: usize) -> Range<usize> {
     let length = length as i64;
     if length == 0 || (start < 0 && end < 0 && start > end) {
         return 0..0;
@@ -46,7 +46,7 @@ pub(super) fn absolute_index(index: i64, length: i64) -> i64 {
 /// Fails if the offset is negative or the value would grow beyond `longest` bytes.
 pub fn check_offset(offset: i64, count: usize, longest: usize) -> Result<usize, RangeError> {
     let offset = usize::try_from(offset).map_err(|_| RangeError::Offset)?;
-    check_growth(offset, count, longest)?;
+    check_append_length(offset, count, longest)?;
     Ok(offset)
 }
 
@@ -63,7 +63,7 @@ pub fn overwrite(value: &mut Vec<u8>, offset: usize, bytes: &[u8]) {
 ///
 /// # Errors
 /// Returns [`RangeError::TooLong`] if the result would exceed `longest` bytes.
-pub fn check_growth(length: usize, more: usize, longest: usize) -> Result<(), RangeError> {
+pub fn check_append_length(length: usize, more: usize, longest: usize) -> Result<(), RangeError> {
     match length.checked_add(more) {
         Some(total) if total <= longest => Ok(()),
         _ => Err(RangeError::TooLong),
@@ -77,7 +77,7 @@ mod tests {
     const LONGEST: usize = 64;
 
     fn part(start: i64, end: i64) -> &'static str {
-        &"hello"[resolve(start, end, 5)]
+        &"hello"[resolve_byte_range(start, end, 5)]
     }
 
     #[test]
@@ -94,7 +94,7 @@ mod tests {
         assert_eq!(part(i64::MIN, i64::MAX), "hello");
         assert_eq!(part(i64::MAX, i64::MAX), "");
         assert_eq!(part(i64::MIN, i64::MIN), "h");
-        assert_eq!(resolve(0, -1, 0), 0..0);
+        assert_eq!(resolve_byte_range(0, -1, 0), 0..0);
     }
 
     fn overwritten(value: &[u8], offset: usize, bytes: &[u8]) -> Vec<u8> {
@@ -117,8 +117,8 @@ mod tests {
         assert_eq!(check_offset(-1, 1, LONGEST), Err(RangeError::Offset));
         assert_eq!(check_offset(64, 1, LONGEST), Err(RangeError::TooLong));
         assert_eq!(check_offset(i64::MAX, 1, LONGEST), Err(RangeError::TooLong));
-        assert_eq!(check_growth(60, 4, LONGEST), Ok(()));
-        assert_eq!(check_growth(60, 5, LONGEST), Err(RangeError::TooLong));
-        assert_eq!(check_growth(usize::MAX, 1, LONGEST), Err(RangeError::TooLong));
+        assert_eq!(check_append_length(60, 4, LONGEST), Ok(()));
+        assert_eq!(check_append_length(60, 5, LONGEST), Err(RangeError::TooLong));
+        assert_eq!(check_append_length(usize::MAX, 1, LONGEST), Err(RangeError::TooLong));
     }
 }

@@ -109,7 +109,7 @@ pub fn deadline_for_restore(
 
 /// Returns the time until `deadline` as reported by `TTL` and `PTTL`. The result is 0 if the key
 /// has expired but has not been removed yet.
-pub fn remaining(deadline: i64, now: CurrentTime, unit: ExpiryUnit) -> i64 {
+pub fn remaining_ttl(deadline: i64, now: CurrentTime, unit: ExpiryUnit) -> i64 {
     in_unit(deadline.saturating_sub(now.time).max(0), unit)
 }
 
@@ -276,14 +276,14 @@ mod tests {
     #[test]
     fn remaining_time_is_rounded_and_never_negative() {
         let later = |millis| CurrentTime { time: TIME + millis, deviation: 0 };
-        assert_eq!(remaining(TIME + 10_000, NOW, ExpiryUnit::Seconds), 10);
-        assert_eq!(remaining(TIME + 10_000, later(500), ExpiryUnit::Seconds), 10);
-        assert_eq!(remaining(TIME + 10_000, later(501), ExpiryUnit::Seconds), 9);
-        assert_eq!(remaining(TIME + 499, NOW, ExpiryUnit::Seconds), 0);
-        assert_eq!(remaining(TIME + 499, NOW, ExpiryUnit::Milliseconds), 499);
-        assert_eq!(remaining(TIME - 1, NOW, ExpiryUnit::Milliseconds), 0);
+        assert_eq!(remaining_ttl(TIME + 10_000, NOW, ExpiryUnit::Seconds), 10);
+        assert_eq!(remaining_ttl(TIME + 10_000, later(500), ExpiryUnit::Seconds), 10);
+        assert_eq!(remaining_ttl(TIME + 10_000, later(501), ExpiryUnit::Seconds), 9);
+        assert_eq!(remaining_ttl(TIME + 499, NOW, ExpiryUnit::Seconds), 0);
+        assert_eq!(remaining_ttl(TIME + 499, NOW, ExpiryUnit::Milliseconds), 499);
+        assert_eq!(remaining_ttl(TIME - 1, NOW, ExpiryUnit::Milliseconds), 0);
         let epoch = CurrentTime { time: 0, deviation: 0 };
-        assert_eq!(remaining(i64::MAX, epoch, ExpiryUnit::Seconds), i64::MAX / 1000);
+        assert_eq!(remaining_ttl(i64::MAX, epoch, ExpiryUnit::Seconds), i64::MAX / 1000);
         assert_eq!(in_unit(1_500, ExpiryUnit::Seconds), 2);
     }
 

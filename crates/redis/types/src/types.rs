@@ -18,7 +18,7 @@ use crate::elements::{
 use crate::json::{self, tree};
 use crate::module::{self, ModuleValue, ModuleValueHeader};
 use crate::rdb::Object;
-use crate::validity::{self, ValueDefect};
+use crate::validity::{self, ValueValidationError};
 use crate::{chunks, hash, integer};
 
 /// A value that consists of elements. A small collection is packed into one record, and a large one
@@ -114,7 +114,7 @@ pub trait RedisConvertible: Collection {
 
     fn into_object(self) -> Object;
 
-    /// Converts an object that [`validity::check`] has accepted. Returns `None` if it has another
+    /// Converts an object that [`validity::validate_object`] has accepted. Returns `None` if it has another
     /// type.
     fn from_object(object: Object) -> Option<Self>;
 
@@ -124,13 +124,13 @@ pub trait RedisConvertible: Collection {
     ///
     /// # Errors
     /// Returns the first defect found.
-    fn admit(self) -> Result<Self, ValueDefect>;
+    fn admit(self) -> Result<Self, ValueValidationError>;
 }
 
 /// The outcome of [`split_into_elements`]: whether the value was split, and the metadata to store
 /// under its key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ScatterOutcome {
+pub struct ValueSplitOutcome {
     pub scattered: ElementSplitStatus,
     pub compact: Option<CompactState>,
     /// The expiration time of the last element, if every element expires.
@@ -139,22 +139,25 @@ pub struct ScatterOutcome {
     header: Option<Vec<u8>>,
 }
 
-impl ScatterOutcome {
-    pub fn new(scattered: ElementSplitStatus, end: Option<UnixMillis>) -> ScatterOutcome {
-        ScatterOutcome { scattered, compact: None, end, header: None }
+impl ValueSplitOutcome {
+    pub fn new(scattered: ElementSplitStatus, end: Option<UnixMillis>) -> ValueSplitOutcome {
+        ValueSplitOutcome { scattered, compact: None, end, header: None }
     }
 
     /// Splits a collection into elements, passing each to `put`.
-    pub fn from_collection<C: Collection>(value: &C, put: &mut ElementSink<'_>) -> ScatterOutcome {
-        ScatterOutcome {
+    pub fn from_collection<C: Collection>(
+        value: &C,
+        put: &mut ElementSink<'_>,
+    ) -> ValueSplitOutcome {
+        ValueSplitOutcome {
             compact: value.compact(),
-            ..ScatterOutcome::new(value.scatter(put), value.end())
+            ..ValueSplitOutcome::new(value.scatter(put), value.end())
         }
     }
 
     /// Creates the outcome for a module-type value that was split successfully.
-    pub(crate) fn with_header(header: Vec<u8>) -> ScatterOutcome {
-        ScatterOutcome {
+    pub(crate) fn with_header(header: Vec<u8>) -> ValueSplitOutcome {
+        ValueSplitOutcome {
             scattered: ElementSplitStatus::Yes,
             compact: None,
             end: None,
@@ -186,15 +189,15 @@ fn functions(tag: ValueTag, bytes: &[u8]) -> Option<&'static TypeFunctions> {
 }
 
 /// Maximum length in bytes of a string for which Redis uses the `embstr` encoding.
-pub const LONGEST_EMBEDDED: usize = 44;
+pub const MAX_EMBSTR_LENGTH: usize = 44;
 
 /// Returns the encoding that Redis's `OBJECT ENCODING` would report for a value, or `None` if it is
 /// malformed or of an unknown type.
-pub fn encoding(tag: ValueTag, bytes: &[u8]) -> Option<&'static str> {
+pub fn encoding_name(tag: ValueTag, bytes: &[u8]) -> Option<&'static str> {
     match functions(tag, bytes) {
         Some(TypeFunctions::Collection(it)) => (it.encoding)(bytes),
         Some(TypeFunctions::String) if integer::parse_i64(bytes).is_some() => Some("int"),
-        Some(TypeFunctions::String) if bytes.len() <= LONGEST_EMBEDDED => Some("embstr"),
+        Some(TypeFunctions::String) if bytes.len() <= MAX_EMBSTR_LENGTH => Some("embstr"),
         _ => ValueType::from_record(tag, bytes).map(|it| it.info().encoding),
     }
 }
@@ -205,17 +208,20 @@ pub fn encoding(tag: ValueTag, bytes: &[u8]) -> Option<&'static str> {
 ///
 /// # Errors
 /// Returns the first defect found. A root record or an unknown type gives
-/// [`ValueDefect::Malformed`].
-pub fn validate_stored(tag: ValueTag, bytes: Vec<u8>) -> Result<Vec<u8>, ValueDefect> {
-    match functions(tag, &bytes).ok_or(ValueDefect::Malformed)? {
+/// [`ValueValidationError::Malformed`].
+pub fn validate_stored_value(
+    tag: ValueTag,
+    bytes: Vec<u8>,
+) -> Result<Vec<u8>, ValueValidationError> {
+    match functions(tag, &bytes).ok_or(ValueValidationError::Malformed)? {
         TypeFunctions::String => Ok(bytes),
         TypeFunctions::Collection(it) => (it.admit)(bytes),
         TypeFunctions::Module(it) => {
             let (header, body) =
-                ModuleValueHeader::from_packed(&bytes).ok_or(ValueDefect::Malformed)?;
+                ModuleValueHeader::from_packed(&bytes).ok_or(ValueValidationError::Malformed)?;
             let (state, body_length) =
-                (it.normalize)(header.state).ok_or(ValueDefect::Malformed)?;
-            validity::require(body_length == body.len(), ValueDefect::Malformed)?;
+                (it.normalize)(header.state).ok_or(ValueValidationError::Malformed)?;
+            validity::ensure_valid(body_length == body.len(), ValueValidationError::Malformed)?;
             if state == header.state {
                 return Ok(bytes);
             }
@@ -230,7 +236,7 @@ pub fn split_into_elements(
     tag: ValueTag,
     bytes: &[u8],
     put: &mut ElementSink<'_>,
-) -> Option<ScatterOutcome> {
+) -> Option<ValueSplitOutcome> {
     match functions(tag, bytes)? {
         TypeFunctions::String => None,
         TypeFunctions::Collection(it) => (it.scatter)(bytes, put),
@@ -241,13 +247,13 @@ pub fn split_into_elements(
             let (header, body) = ModuleValueHeader::from_packed(bytes)?;
             let scattered = module::split_body_into_chunks(body, put);
             let header = (scattered == ElementSplitStatus::Yes).then(|| header.encode());
-            Some(ScatterOutcome { header, ..ScatterOutcome::new(scattered, None) })
+            Some(ValueSplitOutcome { header, ..ValueSplitOutcome::new(scattered, None) })
         }
     }
 }
 
 /// Returns the range of parts that contains each element of a large value exactly once.
-pub fn main_parts(value_type: ValueType) -> Option<PrimaryPartRange> {
+pub fn primary_part_range(value_type: ValueType) -> Option<PrimaryPartRange> {
     match value_type {
         ValueType::String => Some(PrimaryPartRange::only(CollectionPart::Chunks)),
         ValueType::Module(_) => Some(module::CHUNKS),
@@ -256,14 +262,14 @@ pub fn main_parts(value_type: ValueType) -> Option<PrimaryPartRange> {
 }
 
 /// Packs a large collection into a single value from the ordered `elements` of its
-/// [main parts](main_parts). Returns `None` if they are malformed. Module types also need their
+/// [main parts](primary_part_range). Returns `None` if they are malformed. Module types also need their
 /// root, so use [`ModuleValueHeader::pack_from_chunks`] for them.
 pub fn pack_elements(
     value_type: ValueType,
     elements: &mut dyn Iterator<Item = Element>,
 ) -> Option<Vec<u8>> {
     match value_type {
-        ValueType::String => chunks::join(elements),
+        ValueType::String => chunks::join_chunks(elements),
         _ => (collection(value_type)?.gather)(elements, None),
     }
 }
@@ -275,7 +281,10 @@ pub fn pack_compact_elements(
     compact: CompactState,
     elements: Vec<(Element, InsertionOrder)>,
 ) -> Option<Vec<u8>> {
-    (collection(value_type)?.gather)(&mut CompactState::sorted(elements), Some(compact.encoding))
+    (collection(value_type)?.gather)(
+        &mut CompactState::sort_in_redis_order(elements),
+        Some(compact.encoding),
+    )
 }
 
 /// Decodes a stored value into plain data. Returns `None` if it is malformed, of an unknown type,
@@ -292,15 +301,15 @@ pub fn unpack(tag: ValueTag, bytes: &[u8]) -> Option<Object> {
 ///
 /// # Errors
 /// Returns the first defect found.
-pub fn pack(object: Object) -> Result<(ValueTag, Vec<u8>), ValueDefect> {
-    validity::check(&object)?;
+pub fn pack(object: Object) -> Result<(ValueTag, Vec<u8>), ValueValidationError> {
+    validity::validate_object(&object)?;
     let value_type = object.value_type();
     let bytes = match object {
         Object::String(bytes) => Some(bytes),
         Object::Module(value) => Some(value.pack()),
         object => collection(value_type).and_then(|it| (it.pack)(object)),
     };
-    Ok((value_type.tag(), bytes.ok_or(ValueDefect::Malformed)?))
+    Ok((value_type.tag(), bytes.ok_or(ValueValidationError::Malformed)?))
 }
 
 const HASH_TAG: ValueTag = ValueType::Hash.tag();
@@ -332,7 +341,7 @@ pub fn field_deadlines(tag: ValueTag, bytes: &[u8], now: UnixMillis) -> Vec<Unix
 /// For a hash whose fields all expire, returns the record's bytes and expiration time. Returns
 /// `None` for any other value, whose record expires with its key.
 #[inline]
-pub fn expiring_hash_record(
+pub fn encode_expiring_hash(
     tag: ValueTag,
     bytes: &[u8],
     deadline: Option<UnixMillis>,
@@ -353,7 +362,7 @@ pub fn encode_record(
     bytes: Vec<u8>,
     deadline: Option<UnixMillis>,
 ) -> (Vec<u8>, Option<UnixMillis>) {
-    match expiring_hash_record(tag, &bytes, deadline) {
+    match encode_expiring_hash(tag, &bytes, deadline) {
         Some((bytes, end)) => (bytes, Some(end)),
         None => (bytes, deadline),
     }
@@ -365,7 +374,7 @@ mod tests {
     use crate::rdb::{self, HashField};
 
     fn is_valid(tag: ValueTag, bytes: &[u8]) -> bool {
-        validate_stored(tag, bytes.to_vec()).is_ok()
+        validate_stored_value(tag, bytes.to_vec()).is_ok()
     }
 
     /// Returns a packed sample collection of each type.

@@ -25,11 +25,11 @@
 use std::collections::HashSet;
 
 use crate::rdb::{ConsumerGroup, EntryId, Object, Stream};
-use crate::stream::Retention;
+use crate::stream::MessageRetention;
 
 /// The reason why a value is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum ValueDefect {
+pub enum ValueValidationError {
     /// The bytes do not follow the syntax of their format.
     #[error("it is malformed, or has the format of another release")]
     Malformed,
@@ -52,12 +52,12 @@ pub enum ValueDefect {
     Retention,
 }
 
-impl ValueDefect {
+impl ValueValidationError {
     fn remedy(self) -> &'static str {
         match self {
             // Do not suggest deleting the key, because the value may be intact, for example after a
             // downgrade.
-            ValueDefect::Malformed => {
+            ValueValidationError::Malformed => {
                 "restore a backup, or export the key with the build that wrote it"
             }
             _ => "delete the key or write it again",
@@ -71,7 +71,7 @@ impl ValueDefect {
 #[error("{} has an invalid value: {defect}; {}", format_key_for_message(key), defect.remedy())]
 pub struct InvalidKey {
     pub key: Vec<u8>,
-    pub defect: ValueDefect,
+    pub defect: ValueValidationError,
 }
 
 /// Formats a key for a message, as in `key "user:1"`. A long key is truncated, and bytes that are
@@ -95,64 +95,84 @@ pub fn format_key_for_message(key: &[u8]) -> String {
 ///
 /// # Errors
 /// Returns the first defect found.
-pub fn check(object: &Object) -> Result<(), ValueDefect> {
+pub fn validate_object(object: &Object) -> Result<(), ValueValidationError> {
     match object {
         // Every string is valid, and a `ModuleValue` is validated when it is constructed.
         Object::String(_) | Object::Module(_) => Ok(()),
-        Object::List(items) => check_length(items.len()),
-        Object::Set(members) => check_names(members.iter().map(Vec::as_slice)),
+        Object::List(items) => check_not_empty(items.len()),
+        Object::Set(members) => check_unique_names(members.iter().map(Vec::as_slice)),
         Object::SortedSet(members) => {
             check_scores(members.iter().map(|(_, score)| *score))?;
-            check_names(members.iter().map(|(name, _)| name.as_slice()))
+            check_unique_names(members.iter().map(|(name, _)| name.as_slice()))
         }
-        Object::Hash(fields) => check_names(fields.iter().map(|field| field.name.as_slice())),
+        Object::Hash(fields) => {
+            check_unique_names(fields.iter().map(|field| field.name.as_slice()))
+        }
         Object::Stream(stream) => check_stream(stream),
     }
 }
 
 /// Checks that a list, set, sorted set or hash is not empty.
-pub(crate) fn check_length(length: usize) -> Result<(), ValueDefect> {
-    require(length > 0, ValueDefect::Empty)
+pub(crate) fn check_not_empty(length: usize) -> Result<(), ValueValidationError> {
+    ensure_valid(length > 0, ValueValidationError::Empty)
 }
 
 /// Checks that there is at least one member or field name, and that none is duplicated.
-pub(crate) fn check_names<'n>(names: impl Iterator<Item = &'n [u8]>) -> Result<(), ValueDefect> {
-    check_length(count_distinct(names)?)
+pub(crate) fn check_unique_names<'n>(
+    names: impl Iterator<Item = &'n [u8]>,
+) -> Result<(), ValueValidationError> {
+    check_not_empty(count_distinct(names)?)
 }
 
 /// Checks that no score in a sorted set is NaN.
-pub(crate) fn check_scores(mut scores: impl Iterator<Item = f64>) -> Result<(), ValueDefect> {
-    require(!scores.any(f64::is_nan), ValueDefect::NotANumber)
+pub(crate) fn check_scores(
+    mut scores: impl Iterator<Item = f64>,
+) -> Result<(), ValueValidationError> {
+    ensure_valid(!scores.any(f64::is_nan), ValueValidationError::NotANumber)
 }
 
-fn check_stream(stream: &Stream) -> Result<(), ValueDefect> {
+fn check_stream(stream: &Stream) -> Result<(), ValueValidationError> {
     let last_entry = stream.entries.checked_last_id()?;
-    require(last_entry <= stream.last_id, ValueDefect::UnorderedIds)?;
+    ensure_valid(last_entry <= stream.last_id, ValueValidationError::UnorderedIds)?;
     if let Some(producers) = &stream.producers {
-        let Retention { seconds, max_size } = producers.retention;
-        Retention::new(seconds, max_size).ok_or(ValueDefect::Retention)?;
+        let MessageRetention { seconds, max_size } = producers.retention;
+        MessageRetention::new(seconds, max_size).ok_or(ValueValidationError::Retention)?;
     }
     count_distinct(stream.groups.iter().map(|group| group.name.as_slice()))?;
     stream.groups.iter().try_for_each(check_group)
 }
 
-fn check_group(group: &ConsumerGroup) -> Result<(), ValueDefect> {
+fn check_group(group: &ConsumerGroup) -> Result<(), ValueValidationError> {
     let consumers = count_distinct(group.consumers.iter().map(|it| it.name.as_slice()))?;
-    require(group.pending.is_sorted_by(|one, next| one.id < next.id), ValueDefect::UnorderedIds)?;
+    ensure_valid(
+        group.pending.is_sorted_by(|one, next| one.id < next.id),
+        ValueValidationError::UnorderedIds,
+    )?;
     // Reject a pending entry with the ID 0-0. No real entry can have this ID, and large streams use
     // it as the key prefix for their consumers.
-    require(group.pending.iter().all(|it| it.id != EntryId::default()), ValueDefect::UnorderedIds)?;
-    require(group.pending.iter().all(|it| it.consumer < consumers), ValueDefect::MissingConsumer)
+    ensure_valid(
+        group.pending.iter().all(|it| it.id != EntryId::default()),
+        ValueValidationError::UnorderedIds,
+    )?;
+    ensure_valid(
+        group.pending.iter().all(|it| it.consumer < consumers),
+        ValueValidationError::MissingConsumer,
+    )
 }
 
 /// Returns the number of names, or an error if one of them occurs twice.
-fn count_distinct<'n>(mut names: impl Iterator<Item = &'n [u8]>) -> Result<usize, ValueDefect> {
+fn count_distinct<'n>(
+    mut names: impl Iterator<Item = &'n [u8]>,
+) -> Result<usize, ValueValidationError> {
     let mut seen = HashSet::with_capacity(names.size_hint().0);
-    require(names.all(|name| seen.insert(name)), ValueDefect::RepeatedName)?;
+    ensure_valid(names.all(|name| seen.insert(name)), ValueValidationError::RepeatedName)?;
     Ok(seen.len())
 }
 
-pub(crate) fn require(condition: bool, defect: ValueDefect) -> Result<(), ValueDefect> {
+pub(crate) fn ensure_valid(
+    condition: bool,
+    defect: ValueValidationError,
+) -> Result<(), ValueValidationError> {
     if condition { Ok(()) } else { Err(defect) }
 }
 

@@ -8,7 +8,7 @@ use aryavarth_types::rdb::{
     EntryId, HashField, Object, RdbEntry, RdbError, RdbItem, RdbReader, RdbValue,
     UnsupportedRdbData, is_rdb_file,
 };
-use aryavarth_types::validity::ValueDefect;
+use aryavarth_types::validity::ValueValidationError;
 use proptest::prelude::*;
 
 const ALL_TYPES: &[u8] = include_bytes!("rdb_files/all-types.rdb");
@@ -24,7 +24,7 @@ const FAR: u64 = 4_102_444_800_000;
 fn read(bytes: &[u8], longest: usize) -> Result<Vec<RdbItem>, RdbError> {
     let mut reader = RdbReader::open(bytes, longest)?;
     let mut items = Vec::new();
-    while let Some(item) = reader.read()? {
+    while let Some(item) = reader.read_item()? {
         items.push(item);
     }
     assert!(reader.offset() <= bytes.len() as u64);
@@ -232,8 +232,11 @@ fn a_short_value_with_many_elements_has_limited_memory() {
     let list = [&b"\x01\x01k\x80\0\x01\0\0"[..], &[0; 1 << 16]].concat();
     let file = file(b"REDIS0009", &list);
     let is_too_long = |memory| {
-        let item =
-            RdbReader::open(&file[..], LONGEST).unwrap().with_memory_limit(memory).read().unwrap();
+        let item = RdbReader::open(&file[..], LONGEST)
+            .unwrap()
+            .with_memory_limit(memory)
+            .read_item()
+            .unwrap();
         matches!(item, Some(RdbItem::Entry(entry)) if entry.value == RdbValue::TooLong)
     };
     assert_eq!([2 << 20, 8 << 20].map(is_too_long), [true, false]);
@@ -248,9 +251,9 @@ fn long_and_malformed_values_are_skipped() {
     );
     assert_eq!(items.len(), 2);
     for (bytes, value) in [
-        (&b"\x01\x01k\0"[..], RdbValue::Invalid(ValueDefect::Empty)),
+        (&b"\x01\x01k\0"[..], RdbValue::Invalid(ValueValidationError::Empty)),
         (b"\x10\x01k\x01a", RdbValue::Malformed),
-        (b"\x02\x01k\x02\x01a\x01a", RdbValue::Invalid(ValueDefect::RepeatedName)),
+        (b"\x02\x01k\x02\x01a\x01a", RdbValue::Invalid(ValueValidationError::RepeatedName)),
     ] {
         assert_eq!(values(b"REDIS0009", bytes), [value]);
     }

@@ -37,25 +37,25 @@ const QUICK_SYNC_BYTES: u64 = 4 << 20;
 /// Maximum interval between checks of the durability policy and of free disk space.
 const TICK: Duration = Duration::from_millis(100);
 
-pub enum SyncEntry {
+pub enum SyncQueueEntry {
     /// A batch that has been appended to the log but not yet synced.
     Appended(Arc<ProposedBatch>, AppendedBatch),
     /// A batch that the log rejected, which must still complete in order.
     Refused(BatchNumber),
 }
 
-impl SyncEntry {
+impl SyncQueueEntry {
     fn number(&self) -> BatchNumber {
         match self {
-            SyncEntry::Appended(proposed, _) => proposed.number,
-            SyncEntry::Refused(number) => *number,
+            SyncQueueEntry::Appended(proposed, _) => proposed.number,
+            SyncQueueEntry::Refused(number) => *number,
         }
     }
 }
 
 #[derive(Default)]
 struct Entries {
-    waiting: VecDeque<SyncEntry>,
+    waiting: VecDeque<SyncQueueEntry>,
     operations: usize,
 }
 
@@ -114,23 +114,23 @@ impl SyncQueue {
     }
 
     /// Returns the progress counter that advances on each iteration of the committer's loop.
-    pub fn rounds(&self) -> &Progress {
+    pub fn loop_progress(&self) -> &Progress {
         &self.rounds
     }
 
     /// Returns the progress counter with which the watchdog monitors a sync in progress.
-    pub fn running_sync(&self) -> &Progress {
+    pub fn sync_progress(&self) -> &Progress {
         &self.running_sync
     }
 
     /// Sets the function that is told how many bytes the running sync has to write, so that the
     /// watchdog can give a large sync more time. Only the first call has an effect.
-    pub fn report_sync_sizes_to(&self, listener: impl Fn(u64) + Send + Sync + 'static) {
+    pub fn set_sync_size_listener(&self, listener: impl Fn(u64) + Send + Sync + 'static) {
         self.sync_size_listener.get_or_init(|| Box::new(listener));
     }
 
     /// Records that `bytes` bytes were written to the log, which the next sync has to cover.
-    pub fn record_written(&self, bytes: u64) {
+    pub fn record_bytes_written(&self, bytes: u64) {
         self.unsynced_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
@@ -141,10 +141,10 @@ impl SyncQueue {
     }
 
     /// Enqueues a batch and wakes the committer, unless a worker is in `push_without_waking`.
-    pub fn push(&self, entry: SyncEntry) {
+    pub fn push(&self, entry: SyncQueueEntry) {
         self.uncommitted.fetch_add(1, Ordering::AcqRel);
         let mut entries = self.entries.lock();
-        if let SyncEntry::Appended(proposed, _) = &entry {
+        if let SyncQueueEntry::Appended(proposed, _) = &entry {
             entries.operations += proposed.batch.len();
         }
         entries.waiting.push_back(entry);
@@ -236,7 +236,7 @@ impl SyncQueue {
     }
 
     /// Takes all waiting batches. The caller must hold `committing`.
-    fn take(&self) -> VecDeque<SyncEntry> {
+    fn take(&self) -> VecDeque<SyncQueueEntry> {
         let taken = std::mem::take(&mut *self.entries.lock());
         if !taken.waiting.is_empty() {
             self.last_operations.store(taken.operations, Ordering::Relaxed);
@@ -274,7 +274,7 @@ impl Committer {
 
     /// Runs the commit loop until the queue has been stopped and drained.
     pub fn run(&self) {
-        let mut synced_at = clock::monotonic();
+        let mut synced_at = clock::monotonic_now();
         let mut volume = FreeSpaceMonitor::default();
         loop {
             self.queue.rounds.advance();
@@ -290,14 +290,14 @@ impl Committer {
             self.commit(taken);
             drop(committing);
             if !is_idle {
-                synced_at = clock::monotonic();
+                synced_at = clock::monotonic_now();
             } else if self.queue.stopping.load(Ordering::Acquire) {
                 self.answer_syncs();
                 return;
             }
             self.answer_syncs();
             if self.until_sync(interval, synced_at) == Some(Duration::ZERO) {
-                synced_at = clock::monotonic();
+                synced_at = clock::monotonic_now();
                 self.sync_if_written();
             }
         }
@@ -310,7 +310,7 @@ impl Committer {
         // they were written.
         let waits =
             self.policy.get() != Durability::Os && self.queue.unsynced.load(Ordering::Acquire);
-        waits.then(|| interval.saturating_sub(clock::monotonic().saturating_sub(synced_at)))
+        waits.then(|| interval.saturating_sub(clock::monotonic_now().saturating_sub(synced_at)))
     }
 
     fn sync_if_written(&self) {
@@ -335,13 +335,13 @@ impl Committer {
     }
 
     fn sync(&self) -> Result<(), aryavarth::Error> {
-        let begun = clock::monotonic();
+        let begun = clock::monotonic_now();
         self.queue.allow_for_sync(self.queue.unsynced_bytes.swap(0, Ordering::Relaxed));
-        let running = self.queue.running_sync.begin();
+        let running = self.queue.running_sync.begin_operation();
         let outcome = self.store.sync();
         drop(running);
         self.queue.allow_for_sync(0);
-        let took = clock::monotonic().saturating_sub(begun);
+        let took = clock::monotonic_now().saturating_sub(begun);
         self.queue.last_sync_nanos.store(took.as_nanos() as u64, Ordering::Relaxed);
         self.queue.metrics.record_sync(took, &outcome);
         if outcome.is_err() {
@@ -352,8 +352,8 @@ impl Committer {
         )
     }
 
-    fn commit(&self, taken: VecDeque<SyncEntry>) {
-        let Some(last) = taken.back().map(SyncEntry::number) else { return };
+    fn commit(&self, taken: VecDeque<SyncQueueEntry>) {
+        let Some(last) = taken.back().map(SyncQueueEntry::number) else { return };
         let count = taken.len();
         match self.sync_and_apply(taken) {
             // Ignore the returned flush deadline, which only Raft logs use.
@@ -364,8 +364,8 @@ impl Committer {
         (self.wake)();
     }
 
-    fn sync_and_apply(&self, taken: VecDeque<SyncEntry>) -> Result<(), BatchError> {
-        if taken.iter().any(|entry| matches!(entry, SyncEntry::Appended(..))) {
+    fn sync_and_apply(&self, taken: VecDeque<SyncQueueEntry>) -> Result<(), BatchError> {
+        if taken.iter().any(|entry| matches!(entry, SyncQueueEntry::Appended(..))) {
             self.sync().map_err(|error| match error {
                 // An earlier sync failed, but these batches are already in the log, so their
                 // outcome is unknown.
@@ -374,7 +374,7 @@ impl Committer {
             })?;
         }
         for entry in taken {
-            if let SyncEntry::Appended(proposed, appended) = entry {
+            if let SyncQueueEntry::Appended(proposed, appended) = entry {
                 self.store.apply(&proposed.batch, appended)?;
             }
         }
@@ -384,7 +384,7 @@ impl Committer {
     /// Fails all batches in flight, both those that were dequeued and those appended since.
     fn fail(&self, taken: BatchNumber, error: &BatchError) {
         let queue = self.write_queues.get(self.queue_id);
-        queue.fail_in_flight(error);
+        queue.fail_in_flight_batches(error);
         queue.on_batches_completed(taken);
     }
 }

@@ -8,7 +8,7 @@ use aryavarth_topology::ELEMENTS;
 
 use super::overlay::Overlay;
 use super::{
-    BatchError, BatchNote, BatchNumber, BatchNumbering, CompletedBatches, ProposedBatch,
+    BatchAnnotation, BatchError, BatchNumber, BatchNumbering, CompletedBatches, ProposedBatch,
     QueueState, SPARE, SPARE_BYTES, WriteFault,
 };
 
@@ -22,9 +22,9 @@ impl QueueState {
     /// even when nothing is in flight.
     pub(super) fn reject_batch(&mut self, number: BatchNumber, error: BatchError) {
         self.trouble = match &error {
-            BatchError::DiskFull => WriteFault::DiskFull { since: clock::monotonic() },
+            BatchError::DiskFull => WriteFault::DiskFull { since: clock::monotonic_now() },
             BatchError::Refused(_) | BatchError::Io(_) | BatchError::NotLed => WriteFault::None,
-            fenced => WriteFault::Fenced(fenced.clone().for_later_writes()),
+            fenced => WriteFault::Fenced(fenced.clone().into_subsequent_write_error()),
         };
         self.outcomes.fail(number..=number, &error);
         if self.in_flight.is_empty() && self.log.order() == BatchNumbering::WithGaps {
@@ -36,12 +36,12 @@ impl QueueState {
 
     /// Handles clients that may have seen the writes of a rejected batch: invalidates their
     /// `WATCH`es on its keys, and retries the commands blocked on those keys.
-    pub(super) fn invalidate_rejected(&mut self, batch: &WriteBatch) {
+    pub(super) fn invalidate_batch_readers(&mut self, batch: &WriteBatch) {
         if batch.operations().any(|operation| operation.keyspace == ELEMENTS.number) {
             // Element records do not say which key their collection belongs to, so invalidate all
             // watches.
-            self.watches.raise_all();
-            self.waiters.mark_all_written();
+            self.watches.trigger_all_watches();
+            self.waiters.mark_all_keys_ready();
         } else {
             self.trigger_watches(batch);
         }
@@ -58,25 +58,29 @@ impl QueueState {
             completed.operations += batch.operations;
             completed.bytes += batch.proposed.batch.bytes();
             completed.proposed_at = batch.proposed_at;
-            let failed = || self.outcomes.failure(batch.proposed.number).is_some();
+            let failed = || self.outcomes.batch_error(batch.proposed.number).is_some();
             #[cfg(feature = "simulation")]
             if crate::planted::overlay_is_stale() && failed() {
                 self.stale.push(batch);
                 continue;
             }
-            if self.observed.wants_descriptions() {
-                match self.outcomes.failure(batch.proposed.number) {
-                    None => self.observed.send_to_feed(&batch.proposed.batch, &batch.notes),
+            if self.observed.needs_replication_commands() {
+                match self.outcomes.batch_error(batch.proposed.number) {
+                    None => {
+                        self.observed.send_to_replication_feed(&batch.proposed.batch, &batch.notes)
+                    }
                     // The batch may still commit, so report that an unknown change may have
                     // happened.
                     Some(BatchError::Undecided(_)) => {
-                        self.observed
-                            .send_to_feed(&batch.proposed.batch, &[BatchNote::Undescribed]);
+                        self.observed.send_to_replication_feed(
+                            &batch.proposed.batch,
+                            &[BatchAnnotation::Undescribed],
+                        );
                     }
                     Some(_) => {}
                 }
             }
-            if self.observed.is_interested_in(&batch.notes) && !failed() {
+            if self.observed.should_notify(&batch.notes) && !failed() {
                 let is_large = batch.proposed.batch.len() > MAX_OBSERVED_UNDER_LOCK;
                 if is_large || !completed.unobserved.is_empty() {
                     completed.unobserved.push((Arc::clone(&batch.proposed), batch.notes));
@@ -84,7 +88,7 @@ impl QueueState {
                     self.observed.notify_committed(&batch.proposed.batch, &batch.notes);
                 }
             }
-            self.elements.retire(&batch.proposed.batch, batch.proposed.number);
+            self.elements.remove_completed_batch(&batch.proposed.batch, batch.proposed.number);
             if failed() {
                 self.elements.clear_summaries();
             }

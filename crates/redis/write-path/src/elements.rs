@@ -20,16 +20,16 @@ mod order;
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 
-use aryavarth::{Effect, KeyspaceNumber, WriteBatch};
-use aryavarth_base::containment::without_containment;
+use aryavarth::{KeyspaceNumber, WriteBatch, WriteEffect};
+use aryavarth_base::containment::without_panic_containment;
 use aryavarth_topology::ELEMENTS;
 use aryavarth_types::blocks;
 use aryavarth_types::elements::CollectionId;
 use aryavarth_types::stream::{BlockSummary, StreamId};
 
 pub use self::order::{ChangedRecord, ChangedRecords};
-use self::order::{RecordOrder, UncommittedBatches};
-use super::{BatchId, BatchNumber, InFlight, OpenBatch, QueueState, UncommittedEffect};
+use self::order::{SortedChangeIndex, UncommittedBatches};
+use super::{BatchId, BatchNumber, InFlight, OpenBatch, QueueState, UncommittedWrite};
 
 const KEYSPACE: KeyspaceNumber = ELEMENTS.number;
 /// Maximum number of collections with a cached summary.
@@ -73,7 +73,7 @@ pub(super) struct UncommittedElements {
     newest: BatchNumber,
 
     /// The changes indexed in key order, or `None` until a command needs that index.
-    order: Option<RecordOrder>,
+    order: Option<SortedChangeIndex>,
     summaries: ById<CollectionSummary>,
 }
 
@@ -100,12 +100,12 @@ impl UncommittedElements {
     /// Indexes the element changes of a batch that was built outside this queue. The cached
     /// collection summaries are invalidated, because the batch did not update them through
     /// [`QueueState::cache_summary`].
-    pub(super) fn adopt_batch(&mut self, open: &OpenBatch) {
+    pub(super) fn index_external_batch(&mut self, open: &OpenBatch) {
         let OpenBatch { number, batch, .. } = open;
         if batch.operations().any(|operation| operation.keyspace == KEYSPACE) {
             self.newest = *number;
             if let Some(order) = &mut self.order {
-                order.add_all(*number, batch);
+                order.add_batch(*number, batch);
             }
             self.clear_summaries();
         }
@@ -115,9 +115,9 @@ impl UncommittedElements {
     ///
     /// If the batch failed, the index may be incorrect afterwards. That is harmless, because every
     /// batch and reply that depends on the failed batch fails too.
-    pub(super) fn retire(&mut self, batch: &WriteBatch, number: BatchNumber) {
+    pub(super) fn remove_completed_batch(&mut self, batch: &WriteBatch, number: BatchNumber) {
         match &mut self.order {
-            Some(order) if self.newest > number => order.retire(number, batch),
+            Some(order) if self.newest > number => order.remove_completed_batch(number, batch),
             Some(order) => order.clear(),
             None => {}
         }
@@ -147,17 +147,17 @@ impl UncommittedElements {
 impl QueueState {
     /// Sets a single element in the open batch, or removes a record if `value` is `None`.
     pub fn stage_element(&mut self, key: &[u8], value: Option<&[u8]>) {
-        self.stage_record(key, blocks::standalone_effect(key, value));
+        self.stage_record(key, blocks::standalone_element_write(key, value));
     }
 
     /// Stages a change to a collection's record in the open batch. It replaces any change to that
     /// record since the last savepoint, so that a block that receives many elements is written only
     /// once.
-    pub fn stage_record(&mut self, key: &[u8], effect: Effect<'_>) {
-        without_containment(|| self.add_change(key, effect));
+    pub fn stage_record(&mut self, key: &[u8], effect: WriteEffect<'_>) {
+        without_panic_containment(|| self.add_change(key, effect));
     }
 
-    fn add_change(&mut self, key: &[u8], effect: Effect<'_>) {
+    fn add_change(&mut self, key: &[u8], effect: WriteEffect<'_>) {
         let OpenBatch { number, batch, overlay, fixed, before_request, replaced, .. } =
             &mut self.open;
         let earlier = overlay.find(batch, KEYSPACE, key).filter(|operation| operation >= fixed);
@@ -182,14 +182,14 @@ impl QueueState {
 
     /// Returns the newest uncommitted change to an element. The element must be of a kind that is
     /// never stored in a block.
-    pub fn find_element(&mut self, key: &[u8]) -> Option<ElementChange<'_>> {
+    pub fn find_element_change(&mut self, key: &[u8]) -> Option<ElementChange<'_>> {
         if !self.has_elements() {
             return None;
         }
-        let UncommittedEffect { batch, effect, .. } = self.find_uncommitted(KEYSPACE, key)?;
+        let UncommittedWrite { batch, effect, .. } = self.find_uncommitted_write(KEYSPACE, key)?;
         let value = match effect {
-            Effect::Set { value, .. } => Some(value),
-            Effect::Remove => None,
+            WriteEffect::Set { value, .. } => Some(value),
+            WriteEffect::Remove => None,
         };
         Some(ElementChange { value, batch })
     }
@@ -200,22 +200,24 @@ impl QueueState {
             return None;
         }
         let order = self.elements.order.get_or_insert_with(|| {
-            let mut order = RecordOrder::default();
+            let mut order = SortedChangeIndex::default();
             for InFlight { proposed, .. } in &self.in_flight {
-                order.add_all(proposed.number, &proposed.batch);
+                order.add_batch(proposed.number, &proposed.batch);
             }
-            order.add_all(self.open.number, &self.open.batch);
+            order.add_batch(self.open.number, &self.open.batch);
             order
         });
-        order.sort(id, UncommittedBatches(&self.in_flight, &self.open.batch)).then_some(())?;
-        self.elements.order.as_ref()?.changes_of(self, id)
+        order
+            .sort_collection_changes(id, UncommittedBatches(&self.in_flight, &self.open.batch))
+            .then_some(())?;
+        self.elements.order.as_ref()?.collection_changes(self, id)
     }
 
     /// Calls `read` with the cached summary of a collection, if there is one. If the collection's
     /// last change is still uncommitted, also returns the batch of that change, which the reply
     /// must wait for.
     #[inline]
-    pub fn read_summary<R>(
+    pub fn with_cached_summary<R>(
         &self,
         id: CollectionId,
         read: impl FnOnce(&CollectionSummary) -> R,
@@ -251,7 +253,7 @@ impl QueueState {
 
     /// Invalidates the summary of a collection that was removed, or changed without updating its
     /// summary.
-    pub fn drop_summary(&mut self, id: CollectionId) {
+    pub fn invalidate_summary(&mut self, id: CollectionId) {
         self.elements.summaries.remove(&id);
     }
 
@@ -275,7 +277,7 @@ mod tests {
     use aryavarth_types::elements::CollectionPart;
 
     use super::*;
-    use crate::fake::write_queues;
+    use crate::fake::fake_write_queues;
     use crate::{BatchError, Log, ProposalStatus, ProposedBatch, QueueId, WatchFlag, WriteQueue};
 
     /// Returns the keys of a list's uncommitted records, with the removed ones last.
@@ -284,13 +286,13 @@ mod tests {
         let from = id.element_key(CollectionPart::Items, &[]);
         let to = id.part_end_key(CollectionPart::Items);
         let all =
-            changed.written_in_range((&from, &to)).chain(changed.removed_in_range((&from, &to)));
+            changed.writes_in_range((&from, &to)).chain(changed.removals_in_range((&from, &to)));
         all.map(|record| record.key.to_vec()).collect()
     }
 
     #[test]
     fn the_changes_of_a_script_are_seen_while_they_are_in_flight() {
-        let write_queues = write_queues(1);
+        let write_queues = fake_write_queues(1);
         let id = CollectionId::new(Slot::for_key(b"key"), 1);
         let mut state = write_queues.get(QueueId::FIRST).lock();
         let key = id.element_key(CollectionPart::Items, b"1");
@@ -301,8 +303,8 @@ mod tests {
             cached.iter().for_each(|summary| state.cache_summary(id, *summary));
             let proposed = state.propose(batch.clone());
             assert_eq!(changed_items(&mut state, id), [&key[..]]);
-            assert_eq!(state.find_element(&key).map(|change| change.batch), Some(proposed));
-            assert_eq!(state.read_summary(id, |summary| *summary), None);
+            assert_eq!(state.find_element_change(&key).map(|change| change.batch), Some(proposed));
+            assert_eq!(state.with_cached_summary(id, |summary| *summary), None);
             drop(state);
             write_queues.get(QueueId::FIRST).on_batches_completed(proposed.number);
             state = write_queues.get(QueueId::FIRST).lock();
@@ -312,7 +314,7 @@ mod tests {
 
     #[test]
     fn a_rollback_restores_earlier_changes() {
-        let write_queues = write_queues(1);
+        let write_queues = fake_write_queues(1);
         let id = CollectionId::new(Slot::for_key(b"key"), 1);
         let mut state = write_queues.get(QueueId::FIRST).lock();
         let [first, second] =
@@ -323,12 +325,15 @@ mod tests {
         state.stage_element(&second, Some(b"x"));
         state.roll_back(savepoint);
         assert_eq!(changed_items(&mut state, id), [&first[..]]);
-        assert_eq!(state.find_element(&first).and_then(|change| change.value), Some(&b"x"[..]));
+        assert_eq!(
+            state.find_element_change(&first).and_then(|change| change.value),
+            Some(&b"x"[..])
+        );
     }
 
     #[test]
     fn an_undone_request_restores_the_changes_that_it_has_replaced() {
-        let write_queues = write_queues(1);
+        let write_queues = fake_write_queues(1);
         let id = CollectionId::new(Slot::for_key(b"key"), 1);
         let mut state = write_queues.get(QueueId::FIRST).lock();
         let [first, second, third] =
@@ -344,16 +349,16 @@ mod tests {
         state.stage_element(&third, Some(b"d"));
         state.stage_element(&second, Some(b"e"));
         state.stage_element(&first, Some(b"longer"));
-        state.undo_request(start);
+        state.roll_back_request(start);
         assert_eq!(state.open_batch_size().0, before.0);
         for (key, value) in [(first, Some(&b"a"[..])), (second, Some(b"b")), (third, None)] {
-            assert_eq!(state.find_element(&key).and_then(|change| change.value), value);
+            assert_eq!(state.find_element_change(&key).and_then(|change| change.value), value);
         }
     }
 
     #[test]
     fn a_completed_batch_is_removed_from_the_index() {
-        let write_queues = write_queues(1);
+        let write_queues = fake_write_queues(1);
         let id = CollectionId::new(Slot::for_key(b"key"), 1);
         let queue = write_queues.get(QueueId::FIRST);
         for suffix in [1, 2, 1, 3] {
@@ -369,7 +374,7 @@ mod tests {
 
     #[test]
     fn each_live_element_has_exactly_one_sample_index() {
-        let write_queues = write_queues(1);
+        let write_queues = fake_write_queues(1);
         let id = CollectionId::new(Slot::for_key(b"key"), 1);
         let mut state = write_queues.get(QueueId::FIRST).lock();
         let [first, second, third] =
@@ -382,7 +387,8 @@ mod tests {
         state.stage_element(&second, None);
         state.stage_element(&third, Some(b"long"));
         let changed = state.changed_records(id).unwrap();
-        let drawn = (0..changed.sample_space()).filter_map(|lot| changed.sample_at(lot));
+        let drawn =
+            (0..changed.sample_space_size()).filter_map(|lot| changed.record_at_sample_index(lot));
         assert!(drawn.map(|(record, _)| record.key).eq([&third, &first]));
     }
 
@@ -404,9 +410,9 @@ mod tests {
         let id = CollectionId::new(Slot::for_key(b"key"), 1);
         state.stage_element(&id.element_key(CollectionPart::Items, b"1"), Some(b"x"));
         state.watch(KeyspaceNumber::DEFAULT, b"key", &flag);
-        assert!(!flag.is_raised());
-        assert_eq!(state.make_room(), Err(BatchError::DiskFull));
-        assert!(flag.is_raised());
-        assert_eq!(state.find_element(&id.element_key(CollectionPart::Items, b"1")), None);
+        assert!(!flag.is_triggered());
+        assert_eq!(state.flush_for_large_command(), Err(BatchError::DiskFull));
+        assert!(flag.is_triggered());
+        assert_eq!(state.find_element_change(&id.element_key(CollectionPart::Items, b"1")), None);
     }
 }

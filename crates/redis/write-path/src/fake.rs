@@ -20,7 +20,7 @@ impl Log for StalledLog {
 }
 
 /// Creates `count` write queues whose batches stay in flight until the test completes them.
-pub fn write_queues(count: u16) -> WriteQueues {
+pub fn fake_write_queues(count: u16) -> WriteQueues {
     let routing = if count == 1 { QueueRouting::One } else { QueueRouting::FirstByte { count } };
     WriteQueues::new(routing, (0..count).map(|_| Arc::new(StalledLog) as Arc<dyn Log>))
 }

@@ -24,7 +24,7 @@ impl Default for FreeSpaceMonitor {
 impl FreeSpaceMonitor {
     /// Checks the free disk space if a check is due, and logs any change of state.
     pub fn check_free_space(&mut self, store: &KvStore) {
-        let now = clock::monotonic();
+        let now = clock::monotonic_now();
         if now.saturating_sub(self.checked) < INTERVAL {
             return;
         }

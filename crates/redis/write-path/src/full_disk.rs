@@ -43,7 +43,7 @@ impl QueueState {
             self.disk.backlogged_since = None;
             return fullness;
         }
-        let now = clock::monotonic();
+        let now = clock::monotonic_now();
         let since = *self.disk.backlogged_since.get_or_insert(now);
         if now < since + MAX_COMPACTION_WAIT { fullness } else { DiskFullness::Exhausted }
     }
@@ -62,20 +62,20 @@ impl QueueState {
         if self.open.batch.is_empty() || needs_check {
             self.disk.of_open_batch = Some(self.check_disk());
         }
-        self.has_full_disk()
+        self.is_disk_full()
             && (self.disk.of_open_batch == Some(DiskFullness::Backlogged)
                 || self.log.window().is_some() && self.bytes_in_flight >= MAX_IN_FLIGHT)
     }
 
     /// Returns whether the disk was full or almost full when the open batch was started.
     #[inline]
-    pub(super) fn has_full_disk(&self) -> bool {
+    pub(super) fn is_disk_full(&self) -> bool {
         self.disk.of_open_batch >= Some(DiskFullness::Tight)
     }
 
     /// Clears the cached disk state when the open batch is replaced by one that was built
     /// elsewhere.
-    pub(super) fn forget_disk_state(&mut self) {
+    pub(super) fn clear_cached_disk_state(&mut self) {
         self.disk.of_open_batch = None;
     }
 

@@ -63,30 +63,30 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use aryavarth::{Effect, Keyspace, KeyspaceNumber, Operation, Term, WriteBatch};
-use aryavarth_base::blocking::in_place;
+use aryavarth::{Keyspace, KeyspaceNumber, Operation, Term, WriteBatch, WriteEffect};
+use aryavarth_base::blocking::run_blocking_in_place;
 use aryavarth_base::clock;
-use aryavarth_topology::Chain;
+use aryavarth_topology::ProposalChain;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 pub use self::committer::{Committer, SyncQueue};
 use self::elements::UncommittedElements;
 pub use self::elements::{ChangedRecord, ChangedRecords, CollectionSummary, ElementChange};
 pub use self::local_log::{DurabilityPolicy, LocalLog};
-pub use self::locks::{KeyLocks, Locked};
+pub use self::locks::{KeyLocks, LockedKeySet};
 pub use self::log::{BatchNumbering, Log, ProposalStatus, ProposedBatch};
 pub use self::observer::{
-    BatchNote, BatchStamper, ChangeRecorder, ClientId, EncodedCommands, Observer, ReplicaSignal,
-    WriteObservers,
+    BatchAnnotation, BatchMarkerWriter, ChangeRecorder, ClientId, EncodedCommands, Observer,
+    ReplicaSignal, WriteObservers,
 };
-pub use self::open_batch::{RequestStart, Savepoint, StageOutcome};
+pub use self::open_batch::{RequestSavepoint, Savepoint, StageOutcome};
 pub use self::outcomes::{BatchError, BatchNumber, BatchOutcomes};
 use self::overlay::Overlay;
 pub use self::queues::{
     BatchId, QueueGuard, QueueId, QueueIds, QueueRouting, TouchedQueues, WriteQueues,
 };
-use self::replaced::ReplacedElements;
-pub use self::waiters::{WaitCondition, Waiter, Waiters, WakeReason, WrittenKey};
+use self::replaced::ElementUndoLog;
+pub use self::waiters::{ReadyKey, WaitCondition, Waiter, Waiters, WakeReason};
 pub use self::watch::WatchFlag;
 use self::watch::Watches;
 
@@ -115,7 +115,7 @@ pub struct WriteQueue {
     /// Notified when batches complete, and when a write lock is removed.
     changed: Condvar,
     outcomes: Arc<BatchOutcomes>,
-    /// Number of threads in [`WriteQueue::with_long_proposal`] that have yet to propose the open
+    /// Number of threads in [`WriteQueue::run_slow_proposal`] that have yet to propose the open
     /// batch.
     long_proposals: AtomicUsize,
 }
@@ -144,10 +144,10 @@ pub struct QueueState {
     stale: Vec<InFlight>,
     /// Identifies the current chain of dependent batches, which includes the open batch and those
     /// in flight. If the log rejects a batch, it also rejects all later batches of the same chain.
-    chain: Chain,
+    chain: ProposalChain,
     chain_state: ChainState,
     gathering: Gathering,
-    pacing: pacing::Pacing,
+    pacing: pacing::BackpressureLimits,
     disk: full_disk::DiskState,
 }
 
@@ -173,7 +173,7 @@ struct CompletedBatches {
     /// Monotonic timestamp at which the last of the batches was proposed.
     proposed_at: Duration,
     /// Batches to report to the observer, in order, once the queue has been unlocked.
-    unobserved: Vec<(Arc<ProposedBatch>, Vec<BatchNote>)>,
+    unobserved: Vec<(Arc<ProposedBatch>, Vec<BatchAnnotation>)>,
 }
 
 /// Whether the log can still accept batches that depend on the queue's earlier batches.
@@ -200,9 +200,9 @@ struct OpenBatch {
     /// Number of operations staged before the current request. If the request replaces one of them,
     /// the original is saved for rollback.
     before_request: usize,
-    replaced: ReplacedElements,
+    replaced: ElementUndoLog,
     overlay: Overlay,
-    notes: Vec<BatchNote>,
+    notes: Vec<BatchAnnotation>,
     /// Total size in bytes of the replication commands attached to the batch, including those that
     /// were rolled back.
     described: usize,
@@ -212,7 +212,7 @@ struct OpenBatch {
 struct InFlight {
     proposed: Arc<ProposedBatch>,
     overlay: Overlay,
-    notes: Vec<BatchNote>,
+    notes: Vec<BatchAnnotation>,
     /// Number of effects in the batch, excluding change stream records.
     operations: usize,
     /// Monotonic timestamp at which the batch was proposed.
@@ -242,7 +242,7 @@ impl WriteQueue {
                 batch: WriteBatch::new(),
                 fixed: 0,
                 before_request: 0,
-                replaced: ReplacedElements::default(),
+                replaced: ElementUndoLog::default(),
                 overlay: Overlay::default(),
                 notes: Vec::new(),
                 described: 0,
@@ -261,10 +261,10 @@ impl WriteQueue {
             observed,
             #[cfg(feature = "simulation")]
             stale: Vec::new(),
-            chain: Chain { term: Term(0), number: 0 },
+            chain: ProposalChain { term: Term(0), number: 0 },
             chain_state: ChainState::Valid,
             gathering: Gathering::default(),
-            pacing: pacing::Pacing::default(),
+            pacing: pacing::BackpressureLimits::default(),
             disk: full_disk::DiskState::default(),
         };
         let state = Mutex::new(state);
@@ -277,7 +277,9 @@ impl WriteQueue {
     /// A transaction can hold the lock for seconds. If one of the node's async tasks has to wait
     /// for it, the other tasks, such as heartbeats, continue on another thread.
     pub fn lock(&self) -> MutexGuard<'_, QueueState> {
-        self.state.try_lock_for(BLOCKING_WAIT).unwrap_or_else(|| in_place(|| self.state.lock()))
+        self.state
+            .try_lock_for(BLOCKING_WAIT)
+            .unwrap_or_else(|| run_blocking_in_place(|| self.state.lock()))
     }
 
     /// Locks the queue without blocking, or returns `None` if it is already locked.
@@ -288,7 +290,7 @@ impl WriteQueue {
     /// Runs `propose` under the queue's lock, for a batch that keeps the log busy for many
     /// milliseconds. The queue is flagged during the call, so that other threads can avoid blocking
     /// on its lock.
-    pub fn with_long_proposal<R>(&self, propose: impl FnOnce(&mut QueueState) -> R) -> R {
+    pub fn run_slow_proposal<R>(&self, propose: impl FnOnce(&mut QueueState) -> R) -> R {
         self.long_proposals.fetch_add(1, Ordering::AcqRel);
         let mut state = self.lock();
         let proposed = propose(&mut state);
@@ -303,7 +305,7 @@ impl WriteQueue {
     /// Returns whether a long proposal is in progress, in which case threads that serve other
     /// clients should not wait for the lock.
     #[inline]
-    pub fn has_long_proposal(&self) -> bool {
+    pub fn is_slow_proposal_running(&self) -> bool {
         self.long_proposals.load(Ordering::Acquire) > 0
     }
 
@@ -321,18 +323,18 @@ impl WriteQueue {
     }
 
     /// Removes a write lock, and wakes the threads that wait for it.
-    pub fn remove_lock(&self, locked: &Arc<Locked>) {
+    pub fn remove_key_lock(&self, locked: &Arc<LockedKeySet>) {
         self.lock().locks.remove(locked);
         self.changed.notify_all();
     }
 
     #[cfg(feature = "simulation")]
-    pub fn is_held(&self) -> bool {
+    pub fn is_locked(&self) -> bool {
         self.state.is_locked()
     }
 
     /// Returns the results of completed batches.
-    pub fn outcomes(&self) -> &BatchOutcomes {
+    pub fn batch_outcomes(&self) -> &BatchOutcomes {
         &self.outcomes
     }
 
@@ -366,11 +368,11 @@ impl WriteQueue {
     }
 
     /// Fails all batches in flight.
-    pub fn fail_in_flight(&self, error: &BatchError) {
+    pub fn fail_in_flight_batches(&self, error: &BatchError) {
         let mut state = self.lock();
         let Some(last) = state.in_flight.back().map(|batch| batch.proposed.number) else { return };
         let first = state.in_flight[0].proposed.number;
-        state.trouble = WriteFault::Fenced(error.clone().for_later_writes());
+        state.trouble = WriteFault::Fenced(error.clone().into_subsequent_write_error());
         self.outcomes.fail(first..=last, error);
         state.retire_batches(last);
         drop(state);
@@ -379,11 +381,11 @@ impl WriteQueue {
 }
 
 /// An uncommitted effect on a key.
-pub struct UncommittedEffect<'a> {
+pub struct UncommittedWrite<'a> {
     pub batch: BatchId,
     /// The index of the operation within its batch.
     pub operation: usize,
-    pub effect: Effect<'a>,
+    pub effect: WriteEffect<'a>,
 }
 
 impl QueueState {
@@ -401,7 +403,7 @@ impl QueueState {
     /// This triggers all watches, because other nodes may have led since the previous term and
     /// written to watched keys.
     pub fn begin_term(&mut self, term: Term) -> TermReadiness {
-        if self.is_in_term(term) {
+        if self.is_ready_for_term(term) {
             return TermReadiness::Ready;
         }
         if !self.open.batch.is_empty() {
@@ -410,15 +412,15 @@ impl QueueState {
         if !self.is_quiescent() {
             return TermReadiness::Pending;
         }
-        self.watches.raise_all();
+        self.watches.trigger_all_watches();
         // Invalidate the cached collection state, because other leaders may have changed the
         // collections.
         self.elements = UncommittedElements::default();
-        self.chain = Chain { term, number: self.chain.number + 1 };
+        self.chain = ProposalChain { term, number: self.chain.number + 1 };
         self.chain_state = ChainState::Valid;
         // Apply backpressure immediately. Otherwise every command that was waiting for a leader
         // would end up in the first batch.
-        self.pacing = pacing::Pacing::new(self.log.backpressure());
+        self.pacing = pacing::BackpressureLimits::new(self.log.backpressure());
         TermReadiness::Ready
     }
 
@@ -428,21 +430,21 @@ impl QueueState {
     }
 
     #[cfg(feature = "simulation")]
-    pub fn proposal_chain(&self) -> Chain {
+    pub fn proposal_chain(&self) -> ProposalChain {
         self.chain
     }
 
     /// Returns whether [`begin_term`](QueueState::begin_term) was called for `term` and no batch
     /// has been rejected since.
-    pub fn is_in_term(&self, term: Term) -> bool {
+    pub fn is_ready_for_term(&self, term: Term) -> bool {
         self.chain.term == term && self.chain_state == ChainState::Valid
     }
 
     /// Ends the current chain of dependent batches and invalidates all `WATCH`es, because keys may
     /// be moving to another queue.
-    pub fn break_chain(&mut self) {
+    pub fn reset_proposal_chain(&mut self) {
         self.elements.clear_summaries();
-        self.watches.raise_all();
+        self.watches.trigger_all_watches();
         self.chain_state = ChainState::Broken;
     }
 
@@ -452,16 +454,16 @@ impl QueueState {
     }
 
     /// Returns the newest uncommitted effect on `key`, if any.
-    pub fn find_uncommitted(
+    pub fn find_uncommitted_write(
         &mut self,
         keyspace: KeyspaceNumber,
         key: &[u8],
-    ) -> Option<UncommittedEffect<'_>> {
+    ) -> Option<UncommittedWrite<'_>> {
         let QueueState { queue_id, open, in_flight, .. } = self;
         let id = |number| BatchId { queue_id: *queue_id, number };
         if let Some(found) = open.overlay.find(&open.batch, keyspace, key) {
             let effect = open.batch.operation(found).effect;
-            return Some(UncommittedEffect { batch: id(open.number), operation: found, effect });
+            return Some(UncommittedWrite { batch: id(open.number), operation: found, effect });
         }
         let in_flight = in_flight.iter_mut();
         #[cfg(feature = "simulation")]
@@ -471,14 +473,14 @@ impl QueueState {
             if let Some(found) = flying.overlay.find(batch, keyspace, key) {
                 let effect = batch.operation(found).effect;
                 let batch = id(flying.proposed.number);
-                return Some(UncommittedEffect { batch, operation: found, effect });
+                return Some(UncommittedWrite { batch, operation: found, effect });
             }
         }
         None
     }
 
     /// Calls `show` for every uncommitted effect, oldest first.
-    pub fn for_each_uncommitted(&self, mut show: impl FnMut(Operation<'_>)) {
+    pub fn for_each_uncommitted_write(&self, mut show: impl FnMut(Operation<'_>)) {
         let flying = self.in_flight.iter().map(|batch| &*batch.proposed.batch);
         for batch in flying.chain([&self.open.batch]) {
             batch.operations().for_each(&mut show);
@@ -491,11 +493,11 @@ impl QueueState {
     }
 
     /// Returns the newest batch that has uncommitted effects.
-    pub fn newest_uncommitted(&self) -> Option<BatchId> {
+    pub fn newest_uncommitted_batch(&self) -> Option<BatchId> {
         if self.open.batch.is_empty() {
             self.in_flight.back().map(|batch| self.id(batch.proposed.number))
         } else {
-            Some(self.open_batch())
+            Some(self.open_batch_id())
         }
     }
 
@@ -504,14 +506,14 @@ impl QueueState {
     #[inline]
     pub fn notify_key_written(&mut self, keyspace: KeyspaceNumber, key: &[u8], change: WakeReason) {
         self.watches.record_write(keyspace, key);
-        self.waiters.mark_written(keyspace, key, change);
+        self.waiters.mark_key_ready(keyspace, key, change);
     }
 
     /// Returns the error with which a command that adds data would currently fail, if any.
-    pub fn growth_error(&self) -> Option<BatchError> {
+    pub fn write_admission_error(&self) -> Option<BatchError> {
         match &self.trouble {
             WriteFault::None => None,
-            WriteFault::DiskFull { since } => (clock::monotonic().saturating_sub(*since)
+            WriteFault::DiskFull { since } => (clock::monotonic_now().saturating_sub(*since)
                 < DISK_FULL_PAUSE)
                 .then_some(BatchError::DiskFull),
             WriteFault::Fenced(error) => Some(error.clone()),
@@ -555,7 +557,7 @@ impl QueueState {
     /// Updates watches and blocked clients after `SWAPDB`. A watch is triggered if its key exists
     /// in either database. All other watches and blocked clients move to their database's new
     /// keyspace.
-    pub fn swap_watched(&mut self, one: &Keyspace, other: &Keyspace) {
+    pub fn swap_watches_and_waiters(&mut self, one: &Keyspace, other: &Keyspace) {
         self.watches.swap_keyspaces(one, other);
         self.waiters.swap_keyspaces(one.number(), other.number());
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use aryavarth::{DiskFullness, Durability, KvStore};
 
-use super::committer::{SyncEntry, SyncQueue};
+use super::committer::{SyncQueue, SyncQueueEntry};
 use super::{BatchError, BatchNumber, Log, ProposalStatus, ProposedBatch};
 
 /// The current durability setting, which determines the failures that an acknowledged write
@@ -73,24 +73,24 @@ impl Log for LocalLog {
             let written = self.store.write_unsynced(&proposed.batch);
             // If the outcome is unknown, the log may contain the batch, so it still needs a sync.
             if written.as_ref().err().is_none_or(aryavarth::Error::is_outcome_unknown) {
-                self.queue.record_written(proposed.batch.bytes());
+                self.queue.record_bytes_written(proposed.batch.bytes());
                 self.queue.mark_unsynced();
             }
             written?;
             return Ok(ProposalStatus::Committed);
         }
         let appended = self.store.append(&proposed.batch)?;
-        self.queue.record_written(proposed.batch.bytes());
-        self.queue.push(SyncEntry::Appended(Arc::clone(proposed), appended));
+        self.queue.record_bytes_written(proposed.batch.bytes());
+        self.queue.push(SyncQueueEntry::Appended(Arc::clone(proposed), appended));
         Ok(ProposalStatus::InFlight)
     }
 
     fn complete_after(&self, number: BatchNumber) {
-        self.queue.push(SyncEntry::Refused(number));
+        self.queue.push(SyncQueueEntry::Refused(number));
     }
 
     fn fullness(&self) -> DiskFullness {
-        let fullness = self.store.fullness();
+        let fullness = self.store.disk_fullness();
         if fullness == DiskFullness::Backlogged {
             self.store.wake_compaction();
         }

@@ -16,40 +16,40 @@ use aryavarth_types::elements::CollectionId;
 
 /// The keys that a lock covers.
 #[derive(Debug)]
-pub enum Locked {
+pub enum LockedKeySet {
     /// The sorted hashes of specific keys, regardless of database. A hash collision only causes an
     /// unnecessary wait.
     Keys(Vec<u64>),
     All,
 }
 
-impl Locked {
-    pub fn keys<'k>(keys: impl IntoIterator<Item = &'k [u8]>) -> Locked {
+impl LockedKeySet {
+    pub fn from_keys<'k>(keys: impl IntoIterator<Item = &'k [u8]>) -> LockedKeySet {
         let mut hashes: Vec<u64> = keys.into_iter().map(hash).collect();
         hashes.sort_unstable();
         hashes.dedup();
-        Locked::Keys(hashes)
+        LockedKeySet::Keys(hashes)
     }
 
     pub fn covers_all_keys(&self) -> bool {
-        !matches!(self, Locked::Keys(_))
+        !matches!(self, LockedKeySet::Keys(_))
     }
 
     fn has(&self, hash: u64) -> bool {
         match self {
-            Locked::Keys(hashes) => hashes.binary_search(&hash).is_ok(),
-            Locked::All => true,
+            LockedKeySet::Keys(hashes) => hashes.binary_search(&hash).is_ok(),
+            LockedKeySet::All => true,
         }
     }
 
     /// Returns whether the two locks have a key in common. This is slow for many keys, so do not
     /// call it while the queue is locked.
-    pub fn overlaps(&self, other: &Locked) -> bool {
+    pub fn overlaps(&self, other: &LockedKeySet) -> bool {
         match self {
-            Locked::Keys(hashes) => {
+            LockedKeySet::Keys(hashes) => {
                 other.covers_all_keys() || hashes.iter().any(|hash| other.has(*hash))
             }
-            Locked::All => true,
+            LockedKeySet::All => true,
         }
     }
 }
@@ -63,7 +63,7 @@ fn hash(key: &[u8]) -> u64 {
 #[derive(Debug)]
 struct Lock {
     /// The keys that the lock covers. The `Arc`'s address also serves as the lock's identity.
-    locked: Arc<Locked>,
+    locked: Arc<LockedKeySet>,
     is_held: bool,
     /// Whether the lock's holder is running a script that has exceeded the busy threshold.
     is_busy: bool,
@@ -90,7 +90,7 @@ impl KeyLocks {
     }
 
     #[inline]
-    pub fn any_held(&self) -> bool {
+    pub fn has_held_locks(&self) -> bool {
         self.held().next().is_some()
     }
 
@@ -110,14 +110,14 @@ impl KeyLocks {
 
     /// Returns whether commands are rejected instead of delayed, because a script has run for too
     /// long.
-    pub fn are_busy(&self) -> bool {
+    pub fn is_held_by_busy_script(&self) -> bool {
         self.held().any(|lock| lock.is_busy)
     }
 
     /// Returns whether a command on `keys` has to wait, and marks the locks that block it as
     /// awaited.
     pub fn must_wait_for_keys<'k>(&mut self, keys: impl IntoIterator<Item = &'k [u8]>) -> bool {
-        if !self.any_held() {
+        if !self.has_held_locks() {
             return false;
         }
         let hashes: Vec<u64> = keys.into_iter().map(hash).collect();
@@ -138,22 +138,22 @@ impl KeyLocks {
 
     /// Like [`must_wait_for_keys`](KeyLocks::must_wait_for_keys), for a command that may write any
     /// key.
-    pub fn must_wait_for_any_key(&mut self) -> bool {
+    pub fn must_wait_for_any_lock(&mut self) -> bool {
         for lock in self.locks.iter_mut().filter(|lock| lock.is_held) {
             (lock.is_awaited, self.are_draining) = (true, true);
         }
-        self.any_held()
+        self.has_held_locks()
     }
 }
 
 /// Methods for writers that acquire and release locks.
 impl KeyLocks {
-    fn get_mut(&mut self, locked: &Arc<Locked>) -> Option<&mut Lock> {
+    fn get_mut(&mut self, locked: &Arc<LockedKeySet>) -> Option<&mut Lock> {
         self.locks.iter_mut().find(|lock| Arc::ptr_eq(&lock.locked, locked))
     }
 
     /// Enqueues a lock request, and returns the locks that are ahead of it.
-    pub fn request(&mut self, locked: &Arc<Locked>) -> Vec<Arc<Locked>> {
+    pub fn request_lock(&mut self, locked: &Arc<LockedKeySet>) -> Vec<Arc<LockedKeySet>> {
         let earlier = self.locks.iter().map(|lock| Arc::clone(&lock.locked)).collect();
         let locked = Arc::clone(locked);
         self.locks.push(Lock {
@@ -166,13 +166,13 @@ impl KeyLocks {
         earlier
     }
 
-    pub fn contains(&mut self, locked: &Arc<Locked>) -> bool {
+    pub fn contains(&mut self, locked: &Arc<LockedKeySet>) -> bool {
         self.get_mut(locked).is_some()
     }
 
     /// Grants a lock unless a command is waiting for several locks, and returns whether it was
     /// granted. The earlier locks that conflict with it must have been removed.
-    pub fn try_grant(&mut self, locked: &Arc<Locked>) -> bool {
+    pub fn try_grant(&mut self, locked: &Arc<LockedKeySet>) -> bool {
         let may_grant = !self.are_draining;
         if may_grant && let Some(lock) = self.get_mut(locked) {
             lock.is_held = true;
@@ -180,21 +180,21 @@ impl KeyLocks {
         may_grant
     }
 
-    /// Marks the held locks as [busy](KeyLocks::are_busy) until they are released. The caller must
+    /// Marks the held locks as [busy](KeyLocks::is_held_by_busy_script) until they are released. The caller must
     /// hold the lock on all keys.
-    pub fn declare_busy(&mut self) {
+    pub fn mark_held_by_busy_script(&mut self) {
         self.locks.iter_mut().for_each(|lock| lock.is_busy = lock.is_held);
     }
 
     /// Narrows a lock to the given large collections. Until this is called, it covers all of them.
-    pub fn set_collections(&mut self, locked: &Arc<Locked>, ids: Vec<CollectionId>) {
+    pub fn set_locked_collections(&mut self, locked: &Arc<LockedKeySet>, ids: Vec<CollectionId>) {
         if let Some(lock) = self.get_mut(locked) {
             lock.collections = Some(ids);
         }
     }
 
     /// Extends a lock to cover a newly created collection.
-    pub fn add_collection(&mut self, locked: &Arc<Locked>, id: CollectionId) {
+    pub fn add_collection(&mut self, locked: &Arc<LockedKeySet>, id: CollectionId) {
         if let Some(Lock { collections: Some(ids), .. }) = self.get_mut(locked) {
             ids.push(id);
         }
@@ -202,13 +202,13 @@ impl KeyLocks {
 
     /// Releases a lock so that commands can write its keys, and returns whether any were waiting.
     /// Later lock requests keep waiting until it is removed.
-    pub fn release(&mut self, locked: &Arc<Locked>) -> bool {
+    pub fn release(&mut self, locked: &Arc<LockedKeySet>) -> bool {
         self.get_mut(locked)
             .is_some_and(|lock| std::mem::take(&mut lock.is_held) && lock.is_awaited)
     }
 
     /// Removes a released lock, so that later ones can be granted.
-    pub fn remove(&mut self, locked: &Arc<Locked>) {
+    pub fn remove(&mut self, locked: &Arc<LockedKeySet>) {
         self.locks.retain(|lock| !Arc::ptr_eq(&lock.locked, locked));
         self.are_draining &= self.locks.iter().any(|lock| lock.is_awaited);
     }
@@ -218,22 +218,22 @@ impl KeyLocks {
 mod tests {
     use super::*;
 
-    fn keys(keys: &[&str]) -> Arc<Locked> {
-        Arc::new(Locked::keys(keys.iter().map(|key| key.as_bytes())))
+    fn keys(keys: &[&str]) -> Arc<LockedKeySet> {
+        Arc::new(LockedKeySet::from_keys(keys.iter().map(|key| key.as_bytes())))
     }
 
     #[test]
     fn locks_overlap_if_they_share_a_key() {
         assert!(keys(&["a", "b"]).overlaps(&keys(&["b", "c"])));
         assert!(!keys(&["a", "b"]).overlaps(&keys(&["c"])));
-        assert!(keys(&[]).overlaps(&Locked::All) && Locked::All.overlaps(&keys(&[])));
+        assert!(keys(&[]).overlaps(&LockedKeySet::All) && LockedKeySet::All.overlaps(&keys(&[])));
     }
 
     #[test]
     fn a_lock_covers_its_keys_while_it_is_held() {
         let mut locks = KeyLocks::default();
         let locked = keys(&["a"]);
-        locks.request(&locked);
+        locks.request_lock(&locked);
         assert!(!locks.is_key_locked(b"a"));
         assert!(locks.try_grant(&locked));
         assert!(
@@ -246,11 +246,11 @@ mod tests {
     #[test]
     fn only_a_command_that_waits_for_several_locks_delays_those_of_other_keys() {
         let waits: [fn(&mut KeyLocks) -> bool; 2] =
-            [KeyLocks::must_wait_for_any_key, |locks| locks.must_wait_for_keys([&b"a"[..], b"b"])];
+            [KeyLocks::must_wait_for_any_lock, |locks| locks.must_wait_for_keys([&b"a"[..], b"b"])];
         for wait in waits {
             let mut locks = KeyLocks::default();
             let [first, second, third] = ["a", "b", "c"].map(|key| keys(&[key]));
-            [&first, &second, &third].into_iter().for_each(|locked| _ = locks.request(locked));
+            [&first, &second, &third].into_iter().for_each(|locked| _ = locks.request_lock(locked));
             assert!(locks.try_grant(&first));
             assert!(
                 locks.must_wait_for_keys([&b"a"[..]]) && !locks.must_wait_for_keys([&b"b"[..]])

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use aryavarth::{DiskFullness, WriteBatch};
-use aryavarth_topology::{Backpressure, Chain};
+use aryavarth_topology::{Backpressure, ProposalChain};
 
 use super::{BatchError, BatchNumber};
 
@@ -16,7 +16,7 @@ pub struct ProposedBatch {
     pub batch: Arc<WriteBatch>,
     /// Identifies the chain of earlier batches whose writes this batch depends on. If the log
     /// rejects a batch, it uses this to reject the dependent batches too.
-    pub chain: Chain,
+    pub chain: ProposalChain,
     /// How full the disk was when the batch's commands were accepted.
     pub fullness: DiskFullness,
 }
@@ -27,7 +27,7 @@ pub enum ProposalStatus {
     Committed,
     /// The log will report the result later, through
     /// [`WriteQueue::on_batches_completed`](super::WriteQueue::on_batches_completed) or
-    /// [`WriteQueue::fail_in_flight`](super::WriteQueue::fail_in_flight).
+    /// [`WriteQueue::fail_in_flight_batches`](super::WriteQueue::fail_in_flight_batches).
     InFlight,
 }
 

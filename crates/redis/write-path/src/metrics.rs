@@ -46,19 +46,19 @@ impl Histogram {
         self.sum.store(self.sum.load(Ordering::Relaxed) + value * times, Ordering::Relaxed);
     }
 
-    pub fn add(&self, other: &Histogram) {
-        for (sum, more) in self.buckets.iter().zip(other.counts()) {
+    pub fn merge(&self, other: &Histogram) {
+        for (sum, more) in self.buckets.iter().zip(other.bucket_counts()) {
             sum.fetch_add(more, Ordering::Relaxed);
         }
         self.sum.fetch_add(other.sum(), Ordering::Relaxed);
     }
 
-    pub fn counts(&self) -> [u64; BUCKETS] {
+    pub fn bucket_counts(&self) -> [u64; BUCKETS] {
         std::array::from_fn(|bucket| self.buckets[bucket].load(Ordering::Relaxed))
     }
 
     pub fn count(&self) -> u64 {
-        self.counts().iter().sum()
+        self.bucket_counts().iter().sum()
     }
 
     pub fn sum(&self) -> u64 {

@@ -6,7 +6,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU16, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
-use aryavarth::{Effect, KeyspaceNumber, WriteBatch};
+use aryavarth::{KeyspaceNumber, WriteBatch, WriteEffect};
 use aryavarth_resp::{Args, Command, DecodeOutcome, Decoder, Limits, LoginStatus};
 use aryavarth_settings::KeyEvents;
 use aryavarth_topology::{Database, ShardId};
@@ -20,7 +20,7 @@ pub struct ClientId(pub u64);
 /// Metadata attached to a batch. It gives observers information that they cannot derive from the
 /// batch's writes.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum BatchNote {
+pub enum BatchAnnotation {
     /// A keyspace event to publish once the batch commits.
     Event { class: KeyEvents, event: &'static str, database: Database, key: Box<[u8]> },
     /// Elements of the large collection at this key changed, but the key's own record did not. This
@@ -34,7 +34,7 @@ pub enum BatchNote {
     /// Marks a batch operation as covered by the replication commands in a `Described` note, so
     /// that it is not replicated separately.
     Covered { operation: usize },
-    /// Marks a [`BatchNote::Changed`] as covered by the replication commands in a `Described` note,
+    /// Marks a [`BatchAnnotation::Changed`] as covered by the replication commands in a `Described` note,
     /// so that it is not replicated separately.
     CoveredElements,
     /// A change cannot be expressed as commands, so replicas need a new snapshot.
@@ -43,7 +43,7 @@ pub enum BatchNote {
     Signal { kind: ReplicaSignal, commands: Vec<u8> },
 }
 
-/// The purpose of a [`BatchNote::Signal`].
+/// The purpose of a [`BatchAnnotation::Signal`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplicaSignal {
     /// The signal changes no data, as with `PING` and `PUBLISH`.
@@ -64,11 +64,11 @@ pub struct EncodedCommands {
 
 impl EncodedCommands {
     pub fn from_command(command: &Command) -> EncodedCommands {
-        EncodedCommands { packed: command.packed(), count: 1 }
+        EncodedCommands { packed: command.to_resp_bytes(), count: 1 }
     }
 
     pub fn add(&mut self, command: &Command) {
-        command.pack_into(&mut self.packed);
+        command.encode_into(&mut self.packed);
         self.count += 1;
     }
 
@@ -86,18 +86,20 @@ impl EncodedCommands {
     }
 }
 
-impl BatchNote {
+impl BatchAnnotation {
     /// Returns the memory used by the note, in bytes.
     pub fn size(&self) -> usize {
         let owned = match self {
-            BatchNote::Event { key, .. }
-            | BatchNote::Changed { key, .. }
-            | BatchNote::Author { key, .. } => key.len(),
-            BatchNote::Described { commands, .. } => commands.packed.len(),
-            BatchNote::Signal { commands, .. } => commands.len(),
-            BatchNote::Covered { .. } | BatchNote::CoveredElements | BatchNote::Undescribed => 0,
+            BatchAnnotation::Event { key, .. }
+            | BatchAnnotation::Changed { key, .. }
+            | BatchAnnotation::Author { key, .. } => key.len(),
+            BatchAnnotation::Described { commands, .. } => commands.packed.len(),
+            BatchAnnotation::Signal { commands, .. } => commands.len(),
+            BatchAnnotation::Covered { .. }
+            | BatchAnnotation::CoveredElements
+            | BatchAnnotation::Undescribed => 0,
         };
-        size_of::<BatchNote>() + owned
+        size_of::<BatchAnnotation>() + owned
     }
 }
 
@@ -105,7 +107,7 @@ impl BatchNote {
 pub trait Observer: Send + Sync {
     /// Called once a batch's effects are committed and visible to readers. Each queue reports its
     /// batches in order, possibly while holding its lock.
-    fn committed(&self, batch: &WriteBatch, notes: &[BatchNote]);
+    fn committed(&self, batch: &WriteBatch, notes: &[BatchAnnotation]);
 }
 
 /// Adds change stream records to a batch, so that they commit atomically with the changes that they
@@ -116,9 +118,9 @@ pub trait ChangeRecorder: Send + Sync {
     fn record(
         &self,
         shard: ShardId,
-        in_flight: Option<Effect<'_>>,
+        in_flight: Option<WriteEffect<'_>>,
         batch: &mut WriteBatch,
-        notes: &[BatchNote],
+        notes: &[BatchAnnotation],
     );
 
     /// Called after a batch has been committed.
@@ -127,7 +129,7 @@ pub trait ChangeRecorder: Send + Sync {
 
 /// Adds a record to each batch that identifies which writes the store will contain once the batch
 /// commits. Both methods are called with the queue locked.
-pub trait BatchStamper: Send + Sync {
+pub trait BatchMarkerWriter: Send + Sync {
     /// Called before a batch is proposed, after the [`ChangeRecorder`]. May add one operation.
     fn stamp(&self, batch: &mut WriteBatch);
 
@@ -150,31 +152,31 @@ pub struct WriteObservers {
     pub(super) recorder: OnceLock<Arc<dyn ChangeRecorder>>,
     /// Whether changes must be described as commands for the change stream recorder.
     is_recording: AtomicBool,
-    pub(super) stamper: OnceLock<Arc<dyn BatchStamper>>,
+    pub(super) stamper: OnceLock<Arc<dyn BatchMarkerWriter>>,
 }
 
 impl WriteObservers {
-    pub fn set_events(&self, events: KeyEvents) {
+    pub fn set_enabled_events(&self, events: KeyEvents) {
         self.events.store(events.bits(), Ordering::Relaxed);
     }
 
     /// Returns the enabled classes of keyspace events.
     #[inline]
-    pub fn events(&self) -> KeyEvents {
+    pub fn enabled_events(&self) -> KeyEvents {
         KeyEvents::from_bits(self.events.load(Ordering::Relaxed))
     }
 
     /// Adds a keyspace event to `notes` if its class is enabled.
     pub fn record_event(
         &self,
-        notes: &mut Vec<BatchNote>,
+        notes: &mut Vec<BatchAnnotation>,
         class: KeyEvents,
         event: &'static str,
         database: Database,
         key: &[u8],
     ) {
-        if self.events().publishes(class) && !database.is_staged() {
-            notes.push(BatchNote::Event { class, event, database, key: key.into() });
+        if self.enabled_events().should_publish(class) && !database.is_staged() {
+            notes.push(BatchAnnotation::Event { class, event, database, key: key.into() });
         }
     }
 
@@ -185,7 +187,7 @@ impl WriteObservers {
     }
 
     /// Sets whether the observer is notified of every batch, including those without notes.
-    pub fn set_wants_all(&self, yes: bool) {
+    pub fn set_observes_all_batches(&self, yes: bool) {
         self.wants_all.store(yes, Ordering::Release);
     }
 
@@ -196,7 +198,7 @@ impl WriteObservers {
     }
 
     #[inline]
-    pub(super) fn is_interested_in(&self, notes: &[BatchNote]) -> bool {
+    pub(super) fn should_notify(&self, notes: &[BatchAnnotation]) -> bool {
         !notes.is_empty() || self.observes_all_batches()
     }
 
@@ -206,56 +208,56 @@ impl WriteObservers {
         let _ = self.feed.set(feed);
     }
 
-    pub fn set_feed_enabled(&self, yes: bool) {
+    pub fn set_replication_feed_enabled(&self, yes: bool) {
         self.is_feed_on.store(yes, Ordering::Release);
     }
 
     #[inline]
-    pub fn is_feed_on(&self) -> bool {
+    pub fn is_replication_feed_enabled(&self) -> bool {
         self.is_feed_on.load(Ordering::Relaxed)
     }
 
     /// Registers the change stream recorder. Call this once, before the first write.
-    pub fn set_recorder(&self, recorder: Arc<dyn ChangeRecorder>) {
+    pub fn set_change_recorder(&self, recorder: Arc<dyn ChangeRecorder>) {
         // If a recorder is already registered, keep it.
         let _ = self.recorder.set(recorder);
     }
 
     /// Registers the stamper. Call this once, before the first write.
-    pub fn set_stamper(&self, stamper: Arc<dyn BatchStamper>) {
+    pub fn set_batch_marker_writer(&self, stamper: Arc<dyn BatchMarkerWriter>) {
         // If a stamper is already registered, keep it.
         let _ = self.stamper.set(stamper);
     }
 
     /// Starts describing changes for the change stream recorder. Call this before the first write.
-    pub fn begin_recording(&self) {
+    pub fn start_recording_changes(&self) {
         self.is_recording.store(true, Ordering::Release);
     }
 
     #[inline]
-    pub(super) fn is_recording(&self) -> bool {
+    pub(super) fn is_recording_changes(&self) -> bool {
         self.is_recording.load(Ordering::Relaxed)
     }
 
     #[inline]
-    pub fn wants_descriptions(&self) -> bool {
-        self.is_feed_on() || self.is_recording()
+    pub fn needs_replication_commands(&self) -> bool {
+        self.is_replication_feed_enabled() || self.is_recording_changes()
     }
 
     /// Passes a committed batch to the replication feed and wakes the change stream's consumers.
     /// The queue must be locked.
-    pub(super) fn send_to_feed(&self, batch: &WriteBatch, notes: &[BatchNote]) {
-        if self.is_recording() {
+    pub(super) fn send_to_replication_feed(&self, batch: &WriteBatch, notes: &[BatchAnnotation]) {
+        if self.is_recording_changes() {
             self.recorder.get().iter().for_each(|recorder| recorder.committed());
         }
-        if self.is_feed_on()
+        if self.is_replication_feed_enabled()
             && let Some(feed) = self.feed.get().and_then(Weak::upgrade)
         {
             feed.committed(batch, notes);
         }
     }
 
-    pub(super) fn notify_committed(&self, batch: &WriteBatch, notes: &[BatchNote]) {
+    pub(super) fn notify_committed(&self, batch: &WriteBatch, notes: &[BatchAnnotation]) {
         if let Some(observer) = self.observer.get().and_then(Weak::upgrade) {
             observer.committed(batch, notes);
         }

@@ -1,12 +1,12 @@
 //! Operations on the open batch: staging effects, replacing earlier ones and rolling them back.
 
-use aryavarth::{Effect, KeyspaceNumber, Operation, SpaceClaim, WriteBatch};
-use aryavarth_base::containment::without_containment;
+use aryavarth::{KeyspaceNumber, Operation, SpaceClaim, WriteBatch, WriteEffect};
+use aryavarth_base::containment::without_panic_containment;
 use aryavarth_topology::CHANGES;
 use aryavarth_topology::reserved::change_stream_head_key;
 
 use super::elements::UncommittedElements;
-use super::{BatchId, BatchNote, EncodedCommands, OpenBatch, QueueState, WakeReason};
+use super::{BatchAnnotation, BatchId, EncodedCommands, OpenBatch, QueueState, WakeReason};
 
 /// Minimum size, in bytes, at which a value replaces an earlier write to its key in the same batch
 /// instead of being appended.
@@ -35,7 +35,7 @@ pub struct Savepoint {
 
 /// Marks where a request's writes start in the open batch, so that the request can be rolled back.
 #[derive(Clone, Copy, Debug)]
-pub struct RequestStart {
+pub struct RequestSavepoint {
     pub batch: BatchId,
     savepoint: Savepoint,
 }
@@ -50,7 +50,7 @@ pub enum StageOutcome {
 
 impl QueueState {
     #[inline]
-    pub fn open_batch(&self) -> BatchId {
+    pub fn open_batch_id(&self) -> BatchId {
         self.id(self.open.number)
     }
 
@@ -67,13 +67,13 @@ impl QueueState {
 
     /// Declares how much of the reserved disk space the next effects may use if the disk is full.
     #[inline]
-    pub fn declare_disk_claim(&mut self, claim: SpaceClaim) {
+    pub fn set_disk_space_claim(&mut self, claim: SpaceClaim) {
         self.open.batch.declare_space_claim(claim);
     }
 
     /// Adds an effect to the open batch.
-    pub fn stage(&mut self, keyspace: KeyspaceNumber, key: &[u8], effect: Effect<'_>) {
-        self.declare_disk_claim(if effect == Effect::Remove {
+    pub fn stage_write(&mut self, keyspace: KeyspaceNumber, key: &[u8], effect: WriteEffect<'_>) {
+        self.set_disk_space_claim(if effect == WriteEffect::Remove {
             SpaceClaim::Remove
         } else {
             SpaceClaim::Growth
@@ -92,13 +92,13 @@ impl QueueState {
         first: usize,
         keyspace: KeyspaceNumber,
         key: &[u8],
-        effect: Effect<'_>,
+        effect: WriteEffect<'_>,
         change: WakeReason,
     ) -> StageOutcome {
-        without_containment(|| {
+        without_panic_containment(|| {
             let replaced = match effect {
-                Effect::Set { value, .. } => self.replaced(first, keyspace, key, value.len()),
-                Effect::Remove => None,
+                WriteEffect::Set { value, .. } => self.replaced(first, keyspace, key, value.len()),
+                WriteEffect::Remove => None,
             };
             self.notify_key_written(keyspace, key, change);
             if let Some(number) = replaced {
@@ -125,13 +125,13 @@ impl QueueState {
         let OpenBatch { batch, overlay, .. } = &mut self.open;
         let newest = overlay.find(batch, keyspace, key).filter(|newest| *newest >= first)?;
         let has_place = newest + 1 == batch.len()
-            || matches!(batch.operation(newest).effect, Effect::Set { value, .. } if value.len() == length);
+            || matches!(batch.operation(newest).effect, WriteEffect::Set { value, .. } if value.len() == length);
         has_place.then_some(newest)
     }
 
     /// Returns how many bytes of the open batch would be replaced if the transaction that starts at
     /// operation `first` wrote `length` bytes to `key`.
-    pub fn bytes_replaced_by(
+    pub fn replaced_byte_count(
         &mut self,
         first: usize,
         keyspace: KeyspaceNumber,
@@ -141,18 +141,18 @@ impl QueueState {
         let replaced = self.replaced(first, keyspace, key, length);
         let replaced = replaced.map(|number| self.open.batch.operation(number));
         replaced.map_or(0, |Operation { key, effect, .. }| match effect {
-            Effect::Set { value, .. } => (key.len() + value.len()) as u64,
-            Effect::Remove => key.len() as u64,
+            WriteEffect::Set { value, .. } => (key.len() + value.len()) as u64,
+            WriteEffect::Remove => key.len() as u64,
         })
     }
 
     /// Adds notifications about the last effect, which are sent once it is committed.
-    pub fn annotate(&mut self, notes: impl IntoIterator<Item = BatchNote>) {
+    pub fn add_annotations(&mut self, notes: impl IntoIterator<Item = BatchAnnotation>) {
         self.open.notes.extend(notes);
     }
 
     /// Returns the notes attached to the open batch.
-    pub fn notes(&self) -> &[BatchNote] {
+    pub fn annotations(&self) -> &[BatchAnnotation] {
         &self.open.notes
     }
 
@@ -164,34 +164,39 @@ impl QueueState {
         commands: Option<EncodedCommands>,
     ) {
         let OpenBatch { batch, notes, described, .. } = &mut self.open;
-        *described += commands.as_ref().map_or(0, |it| it.packed.len() + size_of::<BatchNote>());
+        *described +=
+            commands.as_ref().map_or(0, |it| it.packed.len() + size_of::<BatchAnnotation>());
         match commands.filter(|_| *described <= MAX_DESCRIBED) {
             Some(commands) if commands.count == 0 => {}
             Some(commands) => {
-                notes.push(BatchNote::Described { keyspace, commands, operations: batch.len() });
+                notes.push(BatchAnnotation::Described {
+                    keyspace,
+                    commands,
+                    operations: batch.len(),
+                });
             }
-            None if notes.last() == Some(&BatchNote::Undescribed) => {}
-            None => notes.push(BatchNote::Undescribed),
+            None if notes.last() == Some(&BatchAnnotation::Undescribed) => {}
+            None => notes.push(BatchAnnotation::Undescribed),
         }
     }
 
     /// Marks the last write as covered by replication commands, so that it is not replicated
     /// separately.
-    pub fn mark_last_described(&mut self) {
+    pub fn mark_last_write_replicated(&mut self) {
         let last = self.open.batch.len().checked_sub(1);
-        self.open.notes.extend(last.map(|operation| BatchNote::Covered { operation }));
+        self.open.notes.extend(last.map(|operation| BatchAnnotation::Covered { operation }));
     }
 
     /// Marks a collection's changed elements as covered by replication commands, so that they are
     /// not replicated separately.
-    pub fn mark_elements_described(&mut self) {
-        self.open.notes.push(BatchNote::CoveredElements);
+    pub fn mark_elements_replicated(&mut self) {
+        self.open.notes.push(BatchAnnotation::CoveredElements);
     }
 
     /// Attaches replication commands for a change that writes nothing, such as an expiry. They are
     /// ordered after all uncommitted changes, and the caller must flush the queue.
-    pub fn describe_unwritten(&mut self, keyspace: KeyspaceNumber, commands: EncodedCommands) {
-        if self.open.batch.is_empty() && self.observed.is_recording() {
+    pub fn replicate_without_write(&mut self, keyspace: KeyspaceNumber, commands: EncodedCommands) {
+        if self.open.batch.is_empty() && self.observed.is_recording_changes() {
             // An empty batch is never proposed, so add a placeholder to ensure that the change is
             // recorded in the change stream.
             self.stage_change_stream_head();
@@ -200,10 +205,10 @@ impl QueueState {
             return self.attach_replication_commands(keyspace, Some(commands));
         }
         let operations = self.in_flight.back().map_or(0, |last| last.proposed.batch.len());
-        let note = BatchNote::Described { keyspace, commands, operations };
+        let note = BatchAnnotation::Described { keyspace, commands, operations };
         match self.in_flight.back_mut() {
             Some(last) => last.notes.push(note),
-            None => self.observed.send_to_feed(&self.open.batch, &[note]),
+            None => self.observed.send_to_replication_feed(&self.open.batch, &[note]),
         }
     }
 
@@ -217,10 +222,10 @@ impl QueueState {
 
     /// Proposes the open batch, followed by a batch that contains only `notes` and the head of the
     /// change stream.
-    pub fn propose_change_stream_head(&mut self, notes: Vec<BatchNote>) -> BatchId {
+    pub fn propose_change_stream_head(&mut self, notes: Vec<BatchAnnotation>) -> BatchId {
         let mut batch = WriteBatch::new();
         batch.in_keyspace(CHANGES.number).remove(change_stream_head_key(self.queue_id.shard()));
-        self.propose_with_notes(batch, notes)
+        self.propose_with_annotations(batch, notes)
     }
 
     /// Creates a savepoint at the end of the open batch, and protects the earlier operations from
@@ -241,16 +246,16 @@ impl QueueState {
     /// [`savepoint`](QueueState::savepoint), this still lets the request replace earlier changes to
     /// elements.
     #[inline]
-    pub fn begin_request(&mut self) -> RequestStart {
+    pub fn begin_request(&mut self) -> RequestSavepoint {
         self.open.before_request = self.open.batch.len();
         self.open.replaced.clear();
-        RequestStart { batch: self.open_batch(), savepoint: self.position() }
+        RequestSavepoint { batch: self.open_batch_id(), savepoint: self.position() }
     }
 
     /// Rolls back the effects of the last request. The queue must have stayed locked since the
     /// request started.
-    pub fn undo_request(&mut self, start: RequestStart) {
-        assert_eq!(self.open_batch(), start.batch, "all effects of a request are in one batch");
+    pub fn roll_back_request(&mut self, start: RequestSavepoint) {
+        assert_eq!(self.open_batch_id(), start.batch, "all effects of a request are in one batch");
         self.roll_back(start.savepoint);
         self.open.replaced.restore(&mut self.open.batch);
     }
@@ -262,7 +267,7 @@ impl QueueState {
             fixed: self.open.fixed,
             notes: self.open.notes.len(),
             described: self.open.described,
-            raised_watches: self.watches.raised_count(),
+            raised_watches: self.watches.triggered_watch_count(),
         }
     }
 
@@ -279,7 +284,7 @@ impl QueueState {
     }
 
     /// Removes and returns the open batch and its notes, without proposing it.
-    pub fn take_open_batch(&mut self) -> (WriteBatch, Vec<BatchNote>) {
+    pub fn take_open_batch(&mut self) -> (WriteBatch, Vec<BatchAnnotation>) {
         self.open.overlay.clear();
         (self.open.fixed, self.open.before_request, self.open.described) = (0, 0, 0);
         self.elements = UncommittedElements::default();

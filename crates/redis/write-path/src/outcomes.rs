@@ -62,7 +62,7 @@ pub enum BatchError {
 
 impl BatchError {
     /// Returns the error to report for later writes that fail because of this failure.
-    pub fn for_later_writes(self) -> BatchError {
+    pub fn into_subsequent_write_error(self) -> BatchError {
         match self {
             BatchError::Unknown(cause) => BatchError::Fenced(cause),
             other => other,
@@ -96,7 +96,7 @@ pub struct BatchOutcomes {
 impl BatchOutcomes {
     /// Returns the number of the last completed batch. All earlier batches have completed too.
     #[inline]
-    pub fn last_completed(&self) -> BatchNumber {
+    pub fn last_completed_batch(&self) -> BatchNumber {
         BatchNumber(self.completed.load(Ordering::Acquire))
     }
 
@@ -111,7 +111,7 @@ impl BatchOutcomes {
         loop {
             // Register for notification before checking, so that no completion is missed.
             let progress = self.progress.notified();
-            if self.last_completed() >= number {
+            if self.last_completed_batch() >= number {
                 return;
             }
             progress.await;
@@ -133,7 +133,7 @@ impl BatchOutcomes {
 
     /// Returns the error of the completed batch `number`, or `None` if it committed.
     #[inline]
-    pub fn failure(&self, number: BatchNumber) -> Option<BatchError> {
+    pub fn batch_error(&self, number: BatchNumber) -> Option<BatchError> {
         if !self.any_failed.load(Ordering::Acquire) {
             return None;
         }
@@ -165,19 +165,19 @@ mod tests {
     fn a_failure_affects_only_its_own_batches() {
         let outcomes = BatchOutcomes::default();
         outcomes.complete(BatchNumber(4));
-        assert_eq!(outcomes.failure(BatchNumber(4)), None);
+        assert_eq!(outcomes.batch_error(BatchNumber(4)), None);
         // Batch 6 was rejected before the batches around it failed, and must keep its own error.
         outcomes.fail(BatchNumber(6)..=BatchNumber(6), &BatchError::DiskFull);
         let lost = BatchError::Unknown("the sync failed".to_owned());
         outcomes.fail(BatchNumber(5)..=BatchNumber(7), &lost);
         outcomes.complete(BatchNumber(9));
         let failed: Vec<u64> =
-            (1..10).filter(|n| outcomes.failure(BatchNumber(*n)).is_some()).collect();
+            (1..10).filter(|n| outcomes.batch_error(BatchNumber(*n)).is_some()).collect();
         assert_eq!(failed, [5, 6, 7]);
-        assert_eq!(outcomes.failure(BatchNumber(6)), Some(BatchError::DiskFull));
-        assert_eq!(outcomes.failure(BatchNumber(5)), Some(lost));
-        assert_eq!(outcomes.last_completed(), BatchNumber(9));
+        assert_eq!(outcomes.batch_error(BatchNumber(6)), Some(BatchError::DiskFull));
+        assert_eq!(outcomes.batch_error(BatchNumber(5)), Some(lost));
+        assert_eq!(outcomes.last_completed_batch(), BatchNumber(9));
         outcomes.complete(BatchNumber(3));
-        assert_eq!(outcomes.last_completed(), BatchNumber(9));
+        assert_eq!(outcomes.last_completed_batch(), BatchNumber(9));
     }
 }

@@ -17,7 +17,7 @@ const MAX_HOLD: Duration = Duration::from_secs(2);
 
 /// The backpressure limits computed when the last batch completed.
 #[derive(Default)]
-pub(crate) struct Pacing {
+pub(crate) struct BackpressureLimits {
     /// Maximum size of the open batch, as a number of effects and a number of bytes.
     max_batch: Option<(usize, u64)>,
     /// Monotonic timestamp at which the current pause ends.
@@ -26,10 +26,10 @@ pub(crate) struct Pacing {
     has_waiting: bool,
 }
 
-impl Pacing {
-    pub(super) fn new(backpressure: Option<Backpressure>) -> Pacing {
-        let max_batch = backpressure.map(|it| (it.max_batch(), it.max_batch_bytes()));
-        Pacing { max_batch, ..Pacing::default() }
+impl BackpressureLimits {
+    pub(super) fn new(backpressure: Option<Backpressure>) -> BackpressureLimits {
+        let max_batch = backpressure.map(|it| (it.max_batch_operations(), it.max_batch_bytes()));
+        BackpressureLimits { max_batch, ..BackpressureLimits::default() }
     }
 }
 
@@ -39,18 +39,18 @@ impl QueueState {
     pub(super) fn update_backpressure(&mut self, completed: &CompletedBatches) -> Option<Duration> {
         let backpressure = self.log.backpressure();
         let start = self.pacing.paused_until.unwrap_or_default().max(completed.proposed_at);
-        let pausing = backpressure.filter(|it| it.needs_pauses());
+        let pausing = backpressure.filter(|it| it.requires_delay());
         let paused_until = pausing.map(|it| {
-            let until = start + it.pause_after(completed.operations, completed.bytes);
+            let until = start + it.delay_after_batch(completed.operations, completed.bytes);
             // Cap the pause, because an earlier estimate may have been far too high.
-            until.min(clock::monotonic() + it.max_pause())
+            until.min(clock::monotonic_now() + it.max_delay())
         });
-        self.pacing = Pacing { paused_until, ..Pacing::new(backpressure) };
-        Some(paused_until?.min(clock::monotonic() + MAX_HOLD))
+        self.pacing = BackpressureLimits { paused_until, ..BackpressureLimits::new(backpressure) };
+        Some(paused_until?.min(clock::monotonic_now() + MAX_HOLD))
     }
 
     /// Returns whether backpressure limits the queue to one batch in flight.
-    pub(super) fn is_paced(&self) -> bool {
+    pub(super) fn is_under_backpressure(&self) -> bool {
         self.pacing.paused_until.is_some()
     }
 
@@ -71,7 +71,7 @@ impl QueueState {
 
     /// Returns the maximum number of effects that background work may add to a batch, leaving room
     /// for client commands.
-    pub fn max_background_effects(&self) -> usize {
+    pub fn max_background_writes(&self) -> usize {
         self.pacing.max_batch.map_or(usize::MAX, |(effects, _)| effects.div_ceil(2))
     }
 
@@ -82,26 +82,26 @@ impl QueueState {
 
     fn pauses_beyond(&self, span: Duration) -> bool {
         // Recheck the backpressure, because the followers may have caught up sooner than estimated.
-        self.pacing.paused_until.is_some_and(|until| until > clock::monotonic() + span)
-            && self.log.backpressure().is_some_and(Backpressure::needs_pauses)
+        self.pacing.paused_until.is_some_and(|until| until > clock::monotonic_now() + span)
+            && self.log.backpressure().is_some_and(Backpressure::requires_delay)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use aryavarth::{Effect, KeyspaceNumber};
+    use aryavarth::{KeyspaceNumber, WriteEffect};
 
     use crate::{QueueId, fake};
 
     #[test]
     fn a_later_command_does_not_overtake_a_throttled_one() {
-        let queues = fake::write_queues(1);
+        let queues = fake::fake_write_queues(1);
         let mut state = queues.get(QueueId::FIRST).lock();
         state.pacing.max_batch = Some((1, u64::MAX));
         assert!(!state.should_throttle());
-        state.stage(KeyspaceNumber::DEFAULT, b"key", Effect::Remove);
+        state.stage_write(KeyspaceNumber::DEFAULT, b"key", WriteEffect::Remove);
         assert!(state.should_throttle());
-        let number = state.open_batch().number;
+        let number = state.open_batch_id().number;
         state.flush();
         assert!(state.should_throttle());
         state.retire_batches(number);

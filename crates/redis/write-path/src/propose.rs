@@ -4,13 +4,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth::{Effect, Operation, SpaceClaim, WriteBatch, group_commit_delay};
+use aryavarth::{Operation, SpaceClaim, WriteBatch, WriteEffect, group_commit_delay};
 use aryavarth_base::clock;
 use aryavarth_topology::reserved::change_stream_head_key;
 use aryavarth_topology::{CHANGES, ShardId, log_group};
 
 use super::{
-    BatchError, BatchId, BatchNote, ChainState, CompletedBatches, Gathering, InFlight,
+    BatchAnnotation, BatchError, BatchId, ChainState, CompletedBatches, Gathering, InFlight,
     ProposalStatus, ProposedBatch, QueueState, WakeReason, WriteFault,
 };
 
@@ -18,7 +18,7 @@ use super::{
 const MAX_BATCH_EFFECTS: usize = 8192;
 /// Size in bytes at which the open batch is proposed, even if more commands are waiting.
 const MAX_BATCH_BYTES: u64 = 2 << 20;
-/// Number of in-memory copies of each replication command: one in a `BatchNote`, one in a change
+/// Number of in-memory copies of each replication command: one in a `BatchAnnotation`, one in a change
 /// stream record, and one in the batch.
 const DESCRIPTION_COPIES: u64 = 3;
 /// Number of bytes in flight at which a queue temporarily stops accepting writes, because effects
@@ -40,8 +40,8 @@ impl QueueState {
 
     #[inline]
     fn batches_single_commands(&self) -> bool {
-        self.has_full_disk()
-            || self.single_until > Duration::ZERO && clock::monotonic() < self.single_until
+        self.is_disk_full()
+            || self.single_until > Duration::ZERO && clock::monotonic_now() < self.single_until
     }
 
     /// Returns whether too much is in flight to accept more writes. `share` returns this queue's
@@ -68,13 +68,13 @@ impl QueueState {
         let Some(window) = self.log.window() else { return true };
         let gathered = self.open.batch.len();
         match self.in_flight.back() {
-            Some(_) if self.is_paced() => false,
+            Some(_) if self.is_under_backpressure() => false,
             // If the open batch is smaller than the last batch in flight, let it keep collecting
             // writes until that batch completes.
             Some(last) => self.in_flight.len() < window && gathered >= last.operations,
             None => {
                 let Gathering { expected, until } = self.gathering;
-                gathered >= expected || clock::monotonic() >= until
+                gathered >= expected || clock::monotonic_now() >= until
             }
         }
     }
@@ -91,7 +91,7 @@ impl QueueState {
             return Some(until);
         }
         if self.in_flight.is_empty() && completed.operations > 1 {
-            let now = clock::monotonic();
+            let now = clock::monotonic_now();
             let timeout = group_commit_delay(now.saturating_sub(completed.proposed_at));
             let expected = self.open.batch.len() + completed.operations;
             self.gathering = Gathering { expected, until: now + timeout };
@@ -114,7 +114,7 @@ impl QueueState {
     ///
     /// # Errors
     /// Fails if the log rejects the batch, whose effects are then discarded.
-    pub fn make_room(&mut self) -> Result<(), BatchError> {
+    pub fn flush_for_large_command(&mut self) -> Result<(), BatchError> {
         if self.open.batch.is_empty() {
             return Ok(());
         }
@@ -122,30 +122,34 @@ impl QueueState {
         self.propose_open_batch();
         // This only sees an immediate rejection, because a batch in flight cannot fail while the
         // queue is locked.
-        self.outcomes.failure(number).map_or(Ok(()), Err)
+        self.outcomes.batch_error(number).map_or(Ok(()), Err)
     }
 
     /// Proposes the open batch, followed by a non-empty `batch` that was built outside this queue.
     pub fn propose(&mut self, batch: WriteBatch) -> BatchId {
-        self.propose_with_notes(batch, Vec::new())
+        self.propose_with_annotations(batch, Vec::new())
     }
 
     /// Like [`propose`](QueueState::propose), with notifications to send once the batch commits.
-    pub fn propose_with_notes(&mut self, batch: WriteBatch, notes: Vec<BatchNote>) -> BatchId {
+    pub fn propose_with_annotations(
+        &mut self,
+        batch: WriteBatch,
+        notes: Vec<BatchAnnotation>,
+    ) -> BatchId {
         if !self.open.batch.is_empty() {
             self.propose_open_batch();
         }
-        self.forget_disk_state();
+        self.clear_cached_disk_state();
         self.trigger_watches(&batch);
         for note in &notes {
-            if let BatchNote::Changed { keyspace, key } = note {
+            if let BatchAnnotation::Changed { keyspace, key } = note {
                 self.notify_key_written(*keyspace, key, WakeReason::Any);
             }
         }
         self.spare.push(std::mem::replace(&mut self.open.batch, batch));
         self.open.notes.extend(notes);
-        self.elements.adopt_batch(&self.open);
-        let proposed = self.open_batch();
+        self.elements.index_external_batch(&self.open);
+        let proposed = self.open_batch_id();
         self.propose_open_batch();
         proposed
     }
@@ -157,12 +161,12 @@ impl QueueState {
         let mut overlay = std::mem::take(&mut self.open.overlay);
         let notes = std::mem::take(&mut self.open.notes);
         self.open.number = number.next();
-        self.watches.commit_raised_flags();
+        self.watches.finalize_triggered_watches();
         let fullness = self.take_disk_state();
-        let claim = batch.claim();
+        let claim = batch.space_claim();
         (self.open.fixed, self.open.before_request, self.open.described) = (0, 0, 0);
         if self.chain_state == ChainState::Broken {
-            self.invalidate_rejected(&batch);
+            self.invalidate_batch_readers(&batch);
             return self.reject_batch(number, BatchError::NotLed);
         }
         let operations = batch.len();
@@ -182,7 +186,7 @@ impl QueueState {
         let has_records = batch.len() > operations;
         self.observed.stamper.get().iter().for_each(|stamper| stamper.stamp(&mut batch));
         // Change stream records are live data, so they must not use the disk reserve.
-        batch.set_claim(if has_records { SpaceClaim::Growth } else { claim });
+        batch.set_space_claim(if has_records { SpaceClaim::Growth } else { claim });
         let chain = self.chain;
         let wrap =
             |batch| Arc::new(ProposedBatch { number, batch: Arc::new(batch), chain, fullness });
@@ -204,26 +208,26 @@ impl QueueState {
         match accepted {
             Ok(ProposalStatus::Committed) => {
                 self.trouble = WriteFault::None;
-                self.observed.send_to_feed(&proposed.batch, &notes);
+                self.observed.send_to_replication_feed(&proposed.batch, &notes);
                 self.outcomes.complete(number);
-                if self.observed.is_interested_in(&notes) {
+                if self.observed.should_notify(&notes) {
                     self.observed.notify_committed(&proposed.batch, &notes);
                 }
-                self.elements.retire(&proposed.batch, number);
+                self.elements.remove_completed_batch(&proposed.batch, number);
                 self.recycle_batch_buffers(proposed, overlay);
             }
             Ok(ProposalStatus::InFlight) => {
                 self.trouble = WriteFault::None;
-                let proposed_at = clock::monotonic();
+                let proposed_at = clock::monotonic_now();
                 self.bytes_in_flight += proposed.batch.bytes();
                 let flying = InFlight { proposed, overlay, notes, operations, proposed_at };
                 self.in_flight.push_back(flying);
             }
             Err(error) => {
                 if matches!(error, BatchError::Io(_) | BatchError::DiskFull) {
-                    self.single_until = clock::monotonic() + SINGLE_COMMAND_PERIOD;
+                    self.single_until = clock::monotonic_now() + SINGLE_COMMAND_PERIOD;
                 }
-                self.invalidate_rejected(&proposed.batch);
+                self.invalidate_batch_readers(&proposed.batch);
                 self.reject_batch(number, error);
             }
         }
@@ -240,7 +244,7 @@ impl QueueState {
 /// Returns the newest in-flight write to the record that marks the end of the change stream. Only
 /// the last three operations of each batch are searched, because at most two operations can follow
 /// that write.
-fn head_in_flight(in_flight: &VecDeque<InFlight>, shard: ShardId) -> Option<Effect<'_>> {
+fn head_in_flight(in_flight: &VecDeque<InFlight>, shard: ShardId) -> Option<WriteEffect<'_>> {
     in_flight.iter().rev().find_map(|flying| {
         let batch = &flying.proposed.batch;
         let mut last = (0..batch.len()).rev().take(3).map(|number| batch.operation(number));
@@ -269,7 +273,7 @@ fn without_records(
         let mut own = batch.clone();
         own.truncate(operations);
         own.in_keyspace(CHANGES.number).remove(change_stream_head_key(shard));
-        own.set_claim(claim);
+        own.set_space_claim(claim);
         own
     })
 }

@@ -27,7 +27,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use aryavarth::Reader;
-use aryavarth_topology::{ShardCount, ShardId, ShardMap, Slot, Slots};
+use aryavarth_topology::{ShardCount, ShardId, ShardMap, Slot, SlotOwners};
 use parking_lot::MutexGuard;
 
 use super::{BatchNumber, Log, QueueState, WriteObservers, WriteQueue};
@@ -68,7 +68,7 @@ const _: () = assert!(size_of::<BatchId>() <= 16, "it is copied on every write")
 impl BatchId {
     /// Returns the later of two batches from the same queue. Once it has completed, both have.
     #[inline]
-    pub fn later(self, other: BatchId) -> BatchId {
+    pub fn newest(self, other: BatchId) -> BatchId {
         debug_assert_eq!(self.queue_id, other.queue_id, "a command is in one queue");
         if other.number > self.number { other } else { self }
     }
@@ -79,7 +79,7 @@ impl BatchId {
 pub struct QueueIds(std::ops::Range<u16>);
 
 impl QueueIds {
-    pub fn only(queue_id: QueueId) -> QueueIds {
+    pub fn single(queue_id: QueueId) -> QueueIds {
         QueueIds(queue_id.0..queue_id.0 + 1)
     }
 }
@@ -106,7 +106,7 @@ pub enum QueueRouting {
     One,
     /// Each shard of a cluster has a queue, and a key's slot determines its shard. Until the number
     /// of shards is known, only the first queue is used.
-    Slots(Arc<Slots>),
+    Slots(Arc<SlotOwners>),
     /// A replicated server uses only the queue of the first shard.
     FirstShard,
     /// Routes by the first byte of the key, for tests that need several queues.
@@ -118,7 +118,7 @@ impl QueueRouting {
     fn count(&self) -> u16 {
         match self {
             QueueRouting::One | QueueRouting::FirstShard => 1,
-            QueueRouting::Slots(slots) => slots.most().map_or(1, ShardCount::get),
+            QueueRouting::Slots(slots) => slots.max_shards().map_or(1, ShardCount::get),
             #[cfg(any(test, feature = "simulation"))]
             QueueRouting::FirstByte { count } => *count,
         }
@@ -191,14 +191,14 @@ impl WriteQueues {
     }
 
     #[inline]
-    pub fn queue_of(&self, key: &[u8]) -> QueueId {
+    pub fn queue_for_key(&self, key: &[u8]) -> QueueId {
         self.routing.queue_by(|| Some(key))
     }
 
     /// Returns the queue for the key produced by `key`, or the first queue if there is no key.
     /// `key` is not called if there is only one queue.
     #[inline]
-    pub fn queue_for_lazy_key<'k>(&self, key: impl FnOnce() -> Option<&'k [u8]>) -> QueueId {
+    pub fn queue_for_optional_key<'k>(&self, key: impl FnOnce() -> Option<&'k [u8]>) -> QueueId {
         self.routing.queue_by(key)
     }
 
@@ -211,7 +211,7 @@ impl WriteQueues {
     pub fn active_queue_ids(&self) -> Vec<QueueId> {
         match &self.routing {
             QueueRouting::Slots(slots) => slots
-                .map()
+                .shard_map()
                 .into_iter()
                 .flat_map(ShardMap::shards)
                 .map(QueueId::from_shard)
@@ -227,16 +227,16 @@ impl WriteQueues {
 
     /// Returns whether a batch has either committed or failed.
     pub fn is_complete(&self, batch: BatchId) -> bool {
-        self.get(batch.queue_id).outcomes().last_completed() >= batch.number
+        self.get(batch.queue_id).batch_outcomes().last_completed_batch() >= batch.number
     }
 
     pub fn has_failed(&self, batch: BatchId) -> bool {
-        self.get(batch.queue_id).outcomes().failure(batch.number).is_some()
+        self.get(batch.queue_id).batch_outcomes().batch_error(batch.number).is_some()
     }
 
     /// Waits until a batch [is complete](WriteQueues::is_complete).
     pub async fn wait_for_completion(&self, batch: BatchId) {
-        self.get(batch.queue_id).outcomes().wait_for(batch.number).await;
+        self.get(batch.queue_id).batch_outcomes().wait_for(batch.number).await;
     }
 
     /// Blocks the thread until `is_done`, which is called with the queue locked, returns `true`.
@@ -252,11 +252,11 @@ impl WriteQueues {
     /// Flushes the queues in `touched` and clears that set. Queues with a long proposal in progress
     /// are skipped, because that proposal flushes them.
     #[inline]
-    pub fn flush_touched(&self, touched: &TouchedQueues) {
+    pub fn flush_touched_queues(&self, touched: &TouchedQueues) {
         for word in set_bits(touched.used_words.take()) {
             for bit in set_bits(touched.words[word].take()) {
                 let queue = &self.all[word * TouchedQueues::BITS + bit];
-                if !queue.has_long_proposal() {
+                if !queue.is_slow_proposal_running() {
                     queue.flush();
                 }
             }

@@ -10,14 +10,14 @@ use aryavarth::WriteBatch;
 const SPARE_CAPACITY: u64 = 64 << 10;
 
 #[derive(Default)]
-pub(super) struct ReplacedElements {
+pub(super) struct ElementUndoLog {
     /// Pairs of an operation's index in the open batch and the index of its saved copy in
     /// `effects`, sorted by the former.
     operations: Vec<(usize, usize)>,
     effects: WriteBatch,
 }
 
-impl ReplacedElements {
+impl ElementUndoLog {
     /// Saves an operation's original effect before it is replaced, unless it has been saved
     /// already.
     pub fn save(&mut self, batch: &WriteBatch, number: usize) {
@@ -38,7 +38,7 @@ impl ReplacedElements {
     #[inline]
     pub fn clear(&mut self) {
         if self.effects.bytes() > SPARE_CAPACITY {
-            *self = ReplacedElements::default();
+            *self = ElementUndoLog::default();
         } else if !self.operations.is_empty() {
             self.operations.clear();
             self.effects.clear();

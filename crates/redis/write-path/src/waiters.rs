@@ -108,20 +108,20 @@ impl Waiter {
 
 /// A key that was written while commands were blocked on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WrittenKey {
+pub struct ReadyKey {
     pub keyspace: KeyspaceNumber,
     pub key: Box<[u8]>,
     /// The last command that was rerun, if the key's wait list has been partially served.
     last: Option<(WaitCondition, WaitSequence)>,
 }
 
-impl WrittenKey {
-    fn new(keyspace: KeyspaceNumber, key: &[u8]) -> WrittenKey {
-        WrittenKey { keyspace, key: key.into(), last: None }
+impl ReadyKey {
+    fn new(keyspace: KeyspaceNumber, key: &[u8]) -> ReadyKey {
+        ReadyKey { keyspace, key: key.into(), last: None }
     }
 
     /// Skips the remaining commands that wait for the same condition as the last one served.
-    pub fn skip_same_condition(&mut self) {
+    pub fn skip_equivalent_waiters(&mut self) {
         if let Some((_, last)) = &mut self.last {
             *last = WaitSequence(u64::MAX);
         }
@@ -157,7 +157,7 @@ pub struct Waiters {
     /// Number of keys on which a consumer group is blocked.
     group_keys: usize,
     /// Written keys whose wait lists have not been served yet, in write order.
-    written: VecDeque<WrittenKey>,
+    written: VecDeque<ReadyKey>,
     /// Keys for which a blocked command was skipped because of a write lock.
     postponed: BTreeSet<(KeyspaceNumber, Box<[u8]>)>,
     /// The expiry times of streams on which a consumer group is blocked.
@@ -220,12 +220,12 @@ impl Waiters {
 
     /// Returns the number of keys whose removal would unblock a command, namely the streams on
     /// which a consumer group is blocked.
-    pub fn group_key_count(&self) -> usize {
+    pub fn group_read_key_count(&self) -> usize {
         self.group_keys
     }
 
     #[inline]
-    pub fn mark_written(&mut self, keyspace: KeyspaceNumber, key: &[u8], change: WakeReason) {
+    pub fn mark_key_ready(&mut self, keyspace: KeyspaceNumber, key: &[u8], change: WakeReason) {
         if self.by_keyspace.is_empty() {
             return;
         }
@@ -234,31 +234,31 @@ impl Waiters {
             && (change == WakeReason::Any || line.awaits_pending())
             && !std::mem::replace(&mut line.is_written, true)
         {
-            self.written.push_back(WrittenKey::new(keyspace, key));
+            self.written.push_back(ReadyKey::new(keyspace, key));
         }
     }
 
     /// Marks every key that has blocked commands as written, for when any value may have changed.
-    pub fn mark_all_written(&mut self) {
+    pub fn mark_all_keys_ready(&mut self) {
         for (keyspace, by_key) in &mut self.by_keyspace {
             for (key, line) in by_key {
                 if !std::mem::replace(&mut line.is_written, true) {
-                    self.written.push_back(WrittenKey::new(*keyspace, key));
+                    self.written.push_back(ReadyKey::new(*keyspace, key));
                 }
             }
         }
     }
 
     /// Records that a command blocked on this key was skipped because it needs a locked key.
-    pub fn postpone(&mut self, written: &WrittenKey) {
+    pub fn defer_key(&mut self, written: &ReadyKey) {
         self.postponed.insert((written.keyspace, written.key.clone()));
     }
 
     /// Marks the postponed keys as written after a write lock is released, so that the skipped
     /// commands are retried.
-    pub fn retry_postponed(&mut self) {
+    pub fn retry_deferred_keys(&mut self) {
         for (keyspace, key) in std::mem::take(&mut self.postponed) {
-            self.mark_written(keyspace, &key, WakeReason::Any);
+            self.mark_key_ready(keyspace, &key, WakeReason::Any);
         }
     }
 
@@ -289,7 +289,7 @@ impl Waiters {
             if let Some(line) = by_key.and_then(|by_key| by_key.get_mut(&key)) {
                 line.expires_at = None;
             }
-            self.mark_written(keyspace, &key, WakeReason::Any);
+            self.mark_key_ready(keyspace, &key, WakeReason::Any);
         }
         self.has_ready_keys()
     }
@@ -303,18 +303,18 @@ impl Waiters {
     /// Returns whether clients blocked on `key` must be served before other commands may use it.
     /// This is the case if an earlier pass over the blocked clients was interrupted. `None` stands
     /// for any key.
-    pub fn have_priority_on(&self, keyspace: KeyspaceNumber, key: Option<&[u8]>) -> bool {
+    pub fn has_unserved_waiters(&self, keyspace: KeyspaceNumber, key: Option<&[u8]>) -> bool {
         if !self.is_interrupted {
             return false;
         }
         let Some(key) = key else { return true };
         let line = self.by_keyspace.get(&keyspace).and_then(|by_key| by_key.get(key));
-        let is_first = |first: &WrittenKey| first.keyspace == keyspace && *first.key == *key;
+        let is_first = |first: &ReadyKey| first.keyspace == keyspace && *first.key == *key;
         line.is_some_and(|line| line.is_written || self.written.front().is_some_and(is_first))
     }
 
     /// Dequeues the next written key whose wait list must be served.
-    pub fn pop_written_key(&mut self) -> Option<WrittenKey> {
+    pub fn pop_ready_key(&mut self) -> Option<ReadyKey> {
         let written = self.written.pop_front()?;
         let by_key = self.by_keyspace.get_mut(&written.keyspace);
         if let Some(line) = by_key.and_then(|by_key| by_key.get_mut(&written.key))
@@ -325,21 +325,21 @@ impl Waiters {
         Some(written)
     }
 
-    /// Suspends serving until [`resume`](Waiters::resume) is called. `unfinished` is a partially
+    /// Suspends serving until [`resume_serving`](Waiters::resume_serving) is called. `unfinished` is a partially
     /// served key, which will be continued first.
-    pub fn interrupt(&mut self, unfinished: Option<WrittenKey>) {
+    pub fn pause_serving(&mut self, unfinished: Option<ReadyKey>) {
         if let Some(unfinished) = unfinished {
             self.written.push_front(unfinished);
         }
         self.is_interrupted = !self.written.is_empty();
     }
 
-    pub fn are_interrupted(&self) -> bool {
+    pub fn is_serving_paused(&self) -> bool {
         self.is_interrupted
     }
 
     /// Resumes serving wait lists after an interruption.
-    pub fn resume(&mut self) {
+    pub fn resume_serving(&mut self) {
         self.is_interrupted = false;
     }
 
@@ -348,7 +348,7 @@ impl Waiters {
     /// condition are returned in arrival order.
     pub fn next_waiter(
         &self,
-        written: &mut WrittenKey,
+        written: &mut ReadyKey,
         found: Option<ValueType>,
     ) -> Option<Arc<Waiter>> {
         let line = self.by_keyspace.get(&written.keyspace)?.get(&written.key)?;
@@ -381,7 +381,7 @@ impl Waiters {
                 line.is_written = true;
                 // The new value's expiry time is picked up when the wait list is served.
                 line.expires_at = None;
-                self.written.push_back(WrittenKey::new(keyspace, key));
+                self.written.push_back(ReadyKey::new(keyspace, key));
             }
             self.by_keyspace.insert(keyspace, by_key);
         }

@@ -13,7 +13,7 @@ use aryavarth::{Keyspace, KeyspaceNumber};
 pub struct WatchFlag(Arc<AtomicBool>);
 
 impl WatchFlag {
-    pub fn is_raised(&self) -> bool {
+    pub fn is_triggered(&self) -> bool {
         self.0.load(Ordering::Acquire)
     }
 
@@ -21,7 +21,7 @@ impl WatchFlag {
         self.0.store(false, Ordering::Release);
     }
 
-    pub fn raise(&self) {
+    pub fn trigger(&self) {
         self.0.store(true, Ordering::Release);
     }
 }
@@ -59,7 +59,7 @@ impl Watches {
     pub fn add(&mut self, keyspace: KeyspaceNumber, key: &[u8], flag: &WatchFlag) {
         // No request is running, so nothing can be rolled back. Clear the rollback list now,
         // because writes that need no batch could otherwise make it grow indefinitely.
-        self.commit_raised_flags();
+        self.finalize_triggered_watches();
         let by_key = self.by_keyspace.entry(keyspace).or_default();
         match by_key.get_mut(key) {
             Some(flags) => _ = flags.insert(flag.clone()),
@@ -82,10 +82,10 @@ impl Watches {
 
     /// Raises the flags of all watched keys. The watches are then dropped, because the flags stay
     /// raised.
-    pub fn raise_all(&mut self) {
-        self.commit_raised_flags();
+    pub fn trigger_all_watches(&mut self) {
+        self.finalize_triggered_watches();
         let all = std::mem::take(&mut self.by_keyspace).into_values();
-        all.flat_map(HashMap::into_values).flatten().for_each(|flag| flag.raise());
+        all.flat_map(HashMap::into_values).flatten().for_each(|flag| flag.trigger());
     }
 
     #[inline]
@@ -97,14 +97,14 @@ impl Watches {
 
     fn raise(&mut self, keyspace: KeyspaceNumber, key: &[u8]) {
         let flags = self.by_keyspace.get(&keyspace).and_then(|by_key| by_key.get(key));
-        for flag in flags.into_iter().flatten().filter(|flag| !flag.is_raised()) {
-            flag.raise();
+        for flag in flags.into_iter().flatten().filter(|flag| !flag.is_triggered()) {
+            flag.trigger();
             self.raised.push(flag.clone());
         }
     }
 
     /// Returns the number of flags raised by writes in the open batch.
-    pub fn raised_count(&self) -> usize {
+    pub fn triggered_watch_count(&self) -> usize {
         self.raised.len()
     }
 
@@ -120,7 +120,7 @@ impl Watches {
 
     /// Makes all triggered watches final. Called once the writes that triggered them can no longer
     /// be rolled back.
-    pub fn commit_raised_flags(&mut self) {
+    pub fn finalize_triggered_watches(&mut self) {
         self.raised.clear();
     }
 
@@ -135,7 +135,7 @@ impl Watches {
             by_key.retain(|key, flags| {
                 let is_touched = exists(key);
                 if is_touched {
-                    flags.iter().for_each(WatchFlag::raise);
+                    flags.iter().for_each(WatchFlag::trigger);
                 }
                 !is_touched
             });
@@ -162,7 +162,7 @@ mod tests {
         watches.add(store.number(), b"missing", &flags[0]);
         watches.add(store.number(), b"there", &flags[1]);
         watches.add(other.number(), b"missing", &flags[2]);
-        let raised = || flags.each_ref().map(WatchFlag::is_raised);
+        let raised = || flags.each_ref().map(WatchFlag::is_triggered);
         watches.record_write(other.number(), b"there");
         assert_eq!(raised(), [false; 3]);
         watches.swap_keyspaces(&store, &other);
@@ -171,6 +171,6 @@ mod tests {
         assert_eq!(raised(), [false, true, true], "the watches have moved along");
         watches.remove(b"missing", &flags[0]);
         watches.record_write(other.number(), b"missing");
-        assert!(!flags[0].is_raised());
+        assert!(!flags[0].is_triggered());
     }
 }

@@ -10,11 +10,11 @@ use aryavarth_query::SearchError;
 use aryavarth_settings::Switch;
 use aryavarth_topology::Database;
 
-use crate::Definition;
+use crate::IndexDefinition;
 use crate::document_snapshot::{DocumentSnapshot, UncommittedWrites};
 use crate::error::Result;
 use crate::indexer::Indexer;
-use crate::supervisor::Supervisor;
+use crate::supervisor::IndexingContext;
 use crate::upkeep::IndexMaintenance;
 
 /// Interval between checks for changed keys and definitions. A search does not wait for the next
@@ -26,22 +26,22 @@ const INTERVAL: Duration = Duration::from_millis(100);
 pub fn run_indexing_loop(
     data: &Data,
     indexer: &Indexer,
-    definitions: impl Fn() -> Option<Vec<Arc<Definition>>>,
+    definitions: impl Fn() -> Option<Vec<Arc<IndexDefinition>>>,
 ) {
     let mut upkeep = IndexMaintenance::default();
     let mut next_check = Duration::ZERO;
-    let background = BackgroundSupervisor { data, uncommitted: &UncommittedWrites::default() };
-    if is_indexing(data) {
+    let background = BackgroundIndexingContext { data, uncommitted: &UncommittedWrites::default() };
+    if is_indexing_enabled(data) {
         indexer.restore_from_checkpoint();
     } else {
         tracing::warn!("search indexing is off");
         indexer.discard_files();
     }
-    while !data.shutdown().is_requested() {
-        let now = clock::monotonic();
+    while !data.shutdown_signal().is_requested() {
+        let now = clock::monotonic_now();
         if now >= next_check {
             next_check = now + INTERVAL;
-            if is_indexing(data)
+            if is_indexing_enabled(data)
                 && let Some(all) = definitions()
             {
                 upkeep.sync_definitions(
@@ -53,24 +53,24 @@ pub fn run_indexing_loop(
             }
         }
         if !upkeep.run_maintenance_step(indexer, &background, now) {
-            data.shutdown().is_requested_within(INTERVAL);
+            data.shutdown_signal().wait_timeout(INTERVAL);
         }
     }
     upkeep.save_on_shutdown(indexer, data);
 }
 
 /// Returns whether search indexing is enabled on this node.
-pub(crate) fn is_indexing(data: &Data) -> bool {
+pub(crate) fn is_indexing_enabled(data: &Data) -> bool {
     data.config().snapshot().search_indexing == Switch::Yes
 }
 
 /// Gives indexing work access to the current state of database 0.
-pub(crate) struct BackgroundSupervisor<'m> {
+pub(crate) struct BackgroundIndexingContext<'m> {
     pub data: &'m Data,
     pub uncommitted: &'m UncommittedWrites,
 }
 
-impl<'m> Supervisor<'m> for BackgroundSupervisor<'m> {
+impl<'m> IndexingContext<'m> for BackgroundIndexingContext<'m> {
     fn data(&self) -> &Data {
         self.data
     }
@@ -90,7 +90,11 @@ impl<'m> Supervisor<'m> for BackgroundSupervisor<'m> {
     }
 
     fn check(&self) -> Result<()> {
-        if self.data.shutdown().is_requested() { Err(SearchError::Timeout.into()) } else { Ok(()) }
+        if self.data.shutdown_signal().is_requested() {
+            Err(SearchError::Timeout.into())
+        } else {
+            Ok(())
+        }
     }
 
     fn memory_limit(&self) -> usize {

@@ -6,34 +6,34 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use aryavarth::{CacheMisses, DiskWait, Keyspace};
+use aryavarth::{CacheMisses, DiskWaitPolicy, Keyspace};
 use aryavarth_base::clock;
-use aryavarth_base::containment::{Panicked, contain_panic, without_containment};
+use aryavarth_base::containment::{Panicked, contain_panic, without_panic_containment};
 use aryavarth_base::heap::run_unmetered;
 use aryavarth_keyspace::error::{
     CommandError, CommandResult, LEADERSHIP_LOST, LOADING, NO_MEMORY_TEXT,
 };
 use aryavarth_keyspace::handles::access::ReadClock;
-use aryavarth_keyspace::handles::all_keys::LedShards;
-use aryavarth_keyspace::memory::MeteredMemory;
-use aryavarth_keyspace::write_lock::lock_records;
+use aryavarth_keyspace::handles::all_keys::LeaderShards;
+use aryavarth_keyspace::memory::MemoryMeter;
+use aryavarth_keyspace::write_lock::acquire_apply_lock;
 use aryavarth_keyspace::{ClientFlags, Data, RequestOrigin};
 use aryavarth_query::{
-    CHECK_INTERVAL, FieldSelection, Host, KeyContent, SearchBudget, SearchError, SlotCoverage,
+    CHECK_INTERVAL, FieldSelection, KeyContent, SearchBudget, SearchError, SearchHost, SlotCoverage,
 };
 use aryavarth_resp::Args;
 use aryavarth_search_index::Index;
 use aryavarth_topology::{ShardSlots, Slot};
 use aryavarth_write_path::{BatchId, QueueId};
 
-use crate::Definition;
-use crate::background::{BackgroundSupervisor, is_indexing};
+use crate::IndexDefinition;
+use crate::background::{BackgroundIndexingContext, is_indexing_enabled};
 use crate::document_snapshot::{DocumentSnapshot, UncommittedWrites};
 use crate::error::IndexerError;
 use crate::indexer::Indexer;
 use crate::key_scan::scan_keys;
 use crate::live::LiveIndex;
-use crate::supervisor::Supervisor;
+use crate::supervisor::IndexingContext;
 
 /// The connection state that a search command needs while it runs on another thread.
 pub struct SearchCall {
@@ -69,7 +69,7 @@ impl SearchCall {
         Ok(RunningSearch {
             call: self,
             shards: self.shard.into_iter().collect(),
-            background: BackgroundSupervisor { data, uncommitted: &self.uncommitted },
+            background: BackgroundIndexingContext { data, uncommitted: &self.uncommitted },
             deadline: after(self.began, timeout),
             deadline_if_awaited: after(
                 self.delays_since,
@@ -95,11 +95,11 @@ pub struct RunningSearch<'c> {
     call: &'c SearchCall,
     /// The shards whose records are locked while a snapshot is taken.
     shards: Vec<QueueId>,
-    background: BackgroundSupervisor<'c>,
+    background: BackgroundIndexingContext<'c>,
     deadline: Option<Duration>,
     /// An additional deadline that applies only while other commands are waiting for this call.
     deadline_if_awaited: Option<Duration>,
-    memory: Option<RefCell<MeteredMemory<'c>>>,
+    memory: Option<RefCell<MemoryMeter<'c>>>,
     /// Units of work performed since the last timeout check.
     spent: Cell<usize>,
     /// The error that aborts the call once it has run out of memory or time.
@@ -130,28 +130,29 @@ impl RunningSearch<'_> {
 
     /// Calls `search` on an index that reflects all acknowledged writes, and converts a panic into
     /// an error. If the index turns out to be corrupt, it is rebuilt and `search` is called again.
-    pub fn read<R>(
+    pub fn with_index<R>(
         &self,
         indexer: &Indexer,
-        definition: &Definition,
-        search: impl Fn(&Index, &dyn Host) -> aryavarth_search_index::Result<R>,
+        definition: &IndexDefinition,
+        search: impl Fn(&Index, &dyn SearchHost) -> aryavarth_search_index::Result<R>,
     ) -> Result<R, CommandError> {
         self.search(&*self.live(indexer, definition)?, search).map_err(|it| self.explain(it))
     }
 
     /// Returns the keys of all searchable documents. Falls back on scanning the store if the index
     /// has failed or does not fit in memory.
-    pub fn keys(
+    pub fn document_keys(
         &self,
         indexer: &Indexer,
-        definition: &Definition,
+        definition: &IndexDefinition,
         part: SlotCoverage<'_>,
     ) -> Result<Vec<Vec<u8>>, CommandError> {
         let live = self.live(indexer, definition)?;
         match self.search(&live, |index, host| index.keys(part, host)) {
             Ok(keys) => Ok(keys),
             Err(IndexerError::TooLarge { .. } | IndexerError::Failed) => {
-                scan_keys(&live, part, self, &self.host()).map_err(|it| self.explain(it))
+                scan_keys(&live, part, self, &self.post_processing_host())
+                    .map_err(|it| self.explain(it))
             }
             Err(error) => Err(self.explain(error)),
         }
@@ -162,9 +163,9 @@ impl RunningSearch<'_> {
     fn live(
         &self,
         indexer: &Indexer,
-        definition: &Definition,
+        definition: &IndexDefinition,
     ) -> Result<Arc<LiveIndex>, CommandError> {
-        match is_indexing(self.data()) {
+        match is_indexing_enabled(self.data()) {
             true => Ok(run_unmetered(|| indexer.get_or_create_index(definition))),
             false => Err(command_error(IndexerError::SwitchedOff)),
         }
@@ -177,7 +178,7 @@ impl RunningSearch<'_> {
     fn search<R>(
         &self,
         live: &LiveIndex,
-        search: impl Fn(&Index, &dyn Host) -> aryavarth_search_index::Result<R>,
+        search: impl Fn(&Index, &dyn SearchHost) -> aryavarth_search_index::Result<R>,
     ) -> crate::Result<R> {
         loop {
             let reading = run_unmetered(|| live.read(self))?;
@@ -186,7 +187,7 @@ impl RunningSearch<'_> {
             let found =
                 contain_panic(format_args!("search in {name}"), || search(reading.index(), &host));
             // Verify the files after a panic, because corruption may have caused it.
-            if reading.index().corruption().is_none()
+            if reading.index().corruption_error().is_none()
                 && (found.is_ok() || reading.index().verify().is_ok())
             {
                 // Report an exceeded limit even if the search succeeded, because the search may
@@ -199,7 +200,7 @@ impl RunningSearch<'_> {
 
     /// Returns a host that enforces this call's limits but reads no documents, for post-processing
     /// results.
-    pub fn host(&self) -> impl Host {
+    pub fn post_processing_host(&self) -> impl SearchHost {
         Documents { running: self, moment: None }
     }
 }
@@ -231,7 +232,7 @@ fn no_memory() -> SearchError {
     SearchError::Host(NO_MEMORY_TEXT.to_owned())
 }
 
-impl<'c> Supervisor<'c> for RunningSearch<'c> {
+impl<'c> IndexingContext<'c> for RunningSearch<'c> {
     fn data(&self) -> &Data {
         self.background.data()
     }
@@ -244,7 +245,7 @@ impl<'c> Supervisor<'c> for RunningSearch<'c> {
         let data = self.background.data;
         // Lock the shards while taking the snapshot, because large Raft entries are applied in
         // several steps.
-        let locks = self.shards.iter().map(|shard| lock_records(data.cluster(), *shard));
+        let locks = self.shards.iter().map(|shard| acquire_apply_lock(data.cluster(), *shard));
         let _locks = locks.collect::<Result<Vec<_>, _>>().map_err(|error| {
             self.is_lost.set(true);
             SearchError::Host(error.to_string())
@@ -254,7 +255,7 @@ impl<'c> Supervisor<'c> for RunningSearch<'c> {
             return Err(SearchError::Host(LOADING.to_string()).into());
         }
         if self.call.clock == ReadClock::Running {
-            moment.now = moment.now.max(data.expiry_clock().free_running_time());
+            moment.now = moment.now.max(data.expiry_clock().unclamped_now());
         }
         Ok(moment)
     }
@@ -273,7 +274,7 @@ struct Documents<'d, 'c> {
     moment: Option<(&'d DocumentSnapshot<'d>, &'d LiveIndex)>,
 }
 
-impl Host for Documents<'_, '_> {
+impl SearchHost for Documents<'_, '_> {
     fn read(
         &self,
         key: &[u8],
@@ -281,8 +282,9 @@ impl Host for Documents<'_, '_> {
     ) -> aryavarth_query::Result<Option<KeyContent>> {
         let Some((moment, live)) = self.moment else { return Ok(None) };
         let mut admit = |bytes| self.reserve(bytes).is_ok();
-        let stored =
-            without_containment(|| moment.document(key, live.schema.source, wanted, &mut admit));
+        let stored = without_panic_containment(|| {
+            moment.read_document(key, live.schema.source, wanted, &mut admit)
+        });
         let stored = stored.map_err(|error| {
             let text = error.to_string();
             self.running.failed_read.set(Some(error));
@@ -294,21 +296,22 @@ impl Host for Documents<'_, '_> {
     fn fetch(&self, keys: &[&[u8]], wanted: FieldSelection<'_>) {
         let data = self.running.data();
         let Some((moment, live)) =
-            self.moment.filter(|_| without_containment(|| data.exceeds_memory()))
+            self.moment.filter(|_| without_panic_containment(|| data.is_larger_than_memory()))
         else {
             return;
         };
         // Prefetch in two rounds: first the keys' own records, then the fields of large hashes.
         for _ in 0..2 {
             for key in keys {
-                let attempt = || moment.document(key, live.schema.source, wanted, &mut |_| false);
+                let attempt =
+                    || moment.read_document(key, live.schema.source, wanted, &mut |_| false);
                 // Ignore errors while prefetching, because the actual read reports them.
-                let _ = without_containment(|| DiskWait::Refused.during(attempt));
+                let _ = without_panic_containment(|| DiskWaitPolicy::Refused.during(attempt));
             }
-            if !CacheMisses::any_recorded() {
+            if !CacheMisses::has_recorded_misses() {
                 break;
             }
-            without_containment(|| data.fetch(CacheMisses::take()));
+            without_panic_containment(|| data.load_cache_misses(CacheMisses::take()));
         }
     }
 
@@ -342,15 +345,17 @@ impl SearchBudget for Documents<'_, '_> {
 impl Documents<'_, '_> {
     fn check_time(&self) -> aryavarth_query::Result<()> {
         let RunningSearch { call, background, deadline, deadline_if_awaited, .. } = self.running;
-        if background.data.shutdown().is_closing() || call.client.killed.load(Ordering::Relaxed) {
+        if background.data.shutdown_signal().is_closing()
+            || call.client.killed.load(Ordering::Relaxed)
+        {
             return Err(SearchError::Host("TRYAGAIN The connection is closing".to_owned()));
         }
         let is_awaited = || {
-            without_containment(&call.delays_others)
+            without_panic_containment(&call.delays_others)
                 || self.moment.is_some_and(|(_, live)| live.has_waiting_searches())
         };
         let has_passed =
-            |moment: &Option<Duration>| moment.is_some_and(|it| clock::monotonic() > it);
+            |moment: &Option<Duration>| moment.is_some_and(|it| clock::monotonic_now() > it);
         if has_passed(deadline) || has_passed(deadline_if_awaited) && is_awaited() {
             Err(SearchError::Timeout)
         } else {
@@ -361,25 +366,25 @@ impl Documents<'_, '_> {
 
 /// Calls `answer` with the slots of the given shards. Fails unless this node leads them both before
 /// and after the call.
-pub fn answer_for_shards(
+pub fn run_as_shard_leader(
     data: &Data,
     shards: Args<'_>,
     answer: impl FnOnce(SlotCoverage<'_>, Vec<QueueId>) -> CommandResult,
 ) -> CommandResult {
     let shards: Vec<Vec<u8>> = shards.iter().map(Vec::from).collect();
-    let before = LedShards::requiring(data, &shards)?;
+    let before = LeaderShards::capture_with_required_shards(data, &shards)?;
     let map = data.cluster().and_then(|cluster| cluster.shard_map()).ok_or(LEADERSHIP_LOST)?;
     let mut is_asked = vec![false; usize::from(Slot::COUNT)];
     let mut queues = Vec::new();
     for it in ShardSlots::all(map).filter(|it| shards.contains(&it.to_string().into_bytes())) {
         queues.push(QueueId::from_shard(it.shard));
-        map.slots_of(it.shard)
+        map.shard_slots(it.shard)
             .into_iter()
             .flatten()
             .for_each(|slot| is_asked[usize::from(slot)] = true);
     }
     answer(SlotCoverage::Slots(&|slot| is_asked[usize::from(slot)]), queues)?;
-    match LedShards::requiring(data, &shards)?.has_same_terms_as(&before) {
+    match LeaderShards::capture_with_required_shards(data, &shards)?.has_same_terms_as(&before) {
         true => Ok(()),
         false => Err(LEADERSHIP_LOST),
     }

@@ -29,7 +29,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::changes::ChangeRouter;
 use crate::error::Result;
-use crate::live::{CaptureOutcome, LiveIndex, SavedLiveIndex};
+use crate::live::{CheckpointCaptureOutcome, IndexCheckpoint, LiveIndex};
 
 /// A new checkpoint is due once the log has grown by this many bytes since the last one.
 const MAX_DISTANCE: u64 = 32 << 20;
@@ -46,7 +46,7 @@ struct Checkpoint {
     #[prost(uint64, repeated, tag = 1)]
     bookmark: Vec<u64>,
     #[prost(message, repeated, tag = 2)]
-    indexes: Vec<SavedLiveIndex>,
+    indexes: Vec<IndexCheckpoint>,
     /// The checkpoint's timestamp in Unix milliseconds. Keys that expire by then may be missing
     /// from the indexes.
     #[prost(uint64, tag = 3)]
@@ -61,7 +61,7 @@ fn checksum(bytes: &[u8]) -> [u8; 8] {
 }
 
 /// Reads and writes the checkpoint file, and remembers what the current one refers to.
-pub(crate) struct Checkpoints {
+pub(crate) struct CheckpointStore {
     store: KvStore,
     /// The log position of the current checkpoint, or `None` if there is no checkpoint file.
     bookmark: Option<Bookmark>,
@@ -74,9 +74,9 @@ pub(crate) struct Checkpoints {
     unchecked_time: Option<u64>,
 }
 
-impl Checkpoints {
-    pub fn for_store(store: &KvStore) -> Checkpoints {
-        Checkpoints {
+impl CheckpointStore {
+    pub fn for_store(store: &KvStore) -> CheckpointStore {
+        CheckpointStore {
             store: store.clone(),
             bookmark: None,
             segments: Vec::new(),
@@ -97,7 +97,7 @@ impl Checkpoints {
     /// must be rebuilt.
     pub fn read(
         &mut self,
-        resume: impl FnMut(SavedLiveIndex) -> Vec<Arc<Segment>>,
+        resume: impl FnMut(IndexCheckpoint) -> Vec<Arc<Segment>>,
         changes: &ChangeRouter,
     ) -> std::result::Result<(), String> {
         let outcome = self.decode().and_then(|found| {
@@ -135,10 +135,10 @@ impl Checkpoints {
 
     /// Returns whether the clock is behind the checkpoint's timestamp, in which case keys that had
     /// expired may exist again.
-    pub fn has_clock_gone_back(&mut self) -> bool {
+    pub fn has_clock_moved_backward(&mut self) -> bool {
         let clock = self.store.clock();
         let time = self.unchecked_time.take_if(|_| clock.is_set());
-        time > Some(clock.now().max(clock.free_running_time()).0 + CLOCK_TOLERANCE)
+        time > Some(clock.now().max(clock.unclamped_now()).0 + CLOCK_TOLERANCE)
     }
 
     pub fn remove(&mut self) {
@@ -163,17 +163,17 @@ impl Checkpoints {
         data: &Data,
     ) -> Result<()> {
         let bookmark = self.store.bookmark();
-        changes.deliver(data)?;
+        changes.deliver_changes(data)?;
         let mut indexes = Vec::new();
         let mut segments = Vec::new();
         for index in all {
-            match index.capture() {
-                CaptureOutcome::Saved(saved, own) => {
+            match index.capture_checkpoint() {
+                CheckpointCaptureOutcome::Saved(saved, own) => {
                     indexes.push(*saved);
                     segments.extend(own);
                 }
-                CaptureOutcome::Nothing => {}
-                CaptureOutcome::NotNow => return Ok(()),
+                CheckpointCaptureOutcome::Nothing => {}
+                CheckpointCaptureOutcome::NotNow => return Ok(()),
             }
         }
         if indexes.is_empty() {

@@ -71,7 +71,8 @@ impl Cursors {
         }
         let rest = VecDeque::from(rows.split_off(options.count));
         let memory = size_of::<Open>() + rest.iter().map(Row::memory_usage).sum::<usize>();
-        let new = Open { owner, options, total, rows: rest, memory, last_used: clock::monotonic() };
+        let new =
+            Open { owner, options, total, rows: rest, memory, last_used: clock::monotonic_now() };
         let limit =
             data.client_memory().budget(data.config().hot_settings().max_client_memory()).limit
                 / MEMORY_DIVISOR;
@@ -92,7 +93,7 @@ impl Cursors {
     }
 
     /// Replies with the next page of rows from a cursor.
-    pub fn read(
+    pub fn read_next_page(
         &self,
         name: CursorName,
         reader: &Login,
@@ -107,7 +108,7 @@ impl Cursors {
                 // Subtract only the rows' contents, because the queue keeps its capacity.
                 cursor.memory -=
                     rows.iter().map(|row| row.memory_usage() - size_of::<Row>()).sum::<usize>();
-                cursor.last_used = clock::monotonic();
+                cursor.last_used = clock::monotonic_now();
                 let total = cursor.total;
                 let is_done = rows.len() < count;
                 Some((total, rows, is_done.then(|| open.remove(&name))))
@@ -131,7 +132,7 @@ impl Cursors {
 
     /// Removes cursors that have been idle for too long, whose index is not in `indexes`, or whose
     /// user no longer exists.
-    pub fn remove_unused(
+    pub fn remove_stale_cursors(
         &self,
         now: Duration,
         indexes: &BTreeSet<u128>,
@@ -190,7 +191,7 @@ fn displaced_by(
 
 /// Writes a page of rows followed by the cursor id, which is 0 on the last page.
 fn write_page(total: u64, rows: &[Row], id: u64, reply: &mut Reply<'_>) {
-    reply.array(2);
+    reply.array_header(2);
     write_rows(total, rows, reply);
     reply.integer(id as i64);
 }

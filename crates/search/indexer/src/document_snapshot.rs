@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use aryavarth::{
-    Effect, EntryRef, Keyspace, KeyspaceNumber, Operation, Sequence, Snapshot, UnixMillis, ValueTag,
+    EntryRef, Keyspace, KeyspaceNumber, Operation, Sequence, Snapshot, UnixMillis, ValueTag,
+    WriteEffect,
 };
 use aryavarth_base::heap::UnmeteredGuard;
 use aryavarth_query::{DocumentType, FieldSelection, KeyContent, Schema, StoredDocument};
@@ -13,11 +14,11 @@ use aryavarth_topology::Slot;
 use aryavarth_types::blocks::{self, InsertionOrder};
 use aryavarth_types::elements::{self, CollectionId, CollectionPart, ElementRef, PrimaryPartRange};
 use aryavarth_types::hash::Fields;
-use aryavarth_types::json::tree::{self, DocumentTotals};
+use aryavarth_types::json::tree::{self, DocumentCounters};
 use aryavarth_types::json::{self, Json};
 use aryavarth_types::types::{ModuleType, ValueType};
 
-use crate::changes::{ChangedItem, Key, covers};
+use crate::changes::{ChangedItem, Key, schema_covers_key};
 use crate::error::Result;
 
 /// Memory overhead of a hash field in bytes, excluding its name and value.
@@ -57,10 +58,10 @@ impl UncommittedWrites {
         self.count += 1;
         let version = Sequence(FIRST_UNCOMMITTED + self.count);
         let record = match effect {
-            Effect::Set { value, tag, expires_at } => {
+            WriteEffect::Set { value, tag, expires_at } => {
                 Some(Record { value: value.to_vec(), tag, version, expires_at })
             }
-            Effect::Remove => None,
+            WriteEffect::Remove => None,
         };
         self.records.entry(keyspace).or_default().insert(key.to_vec(), record);
     }
@@ -105,7 +106,7 @@ enum Found {
     SmallHash,
     LargeHash(CollectionId),
     Json(Vec<u8>),
-    LargeJson(CollectionId, DocumentTotals),
+    LargeJson(CollectionId, DocumentCounters),
 }
 
 /// Returns whether a record holds the type of document, hash or JSON, that `source` specifies.
@@ -128,7 +129,7 @@ impl DocumentSnapshot<'_> {
     ///
     /// # Errors
     /// Fails if the store cannot be read.
-    pub fn document(
+    pub fn read_document(
         &self,
         key: &[u8],
         source: DocumentType,
@@ -177,7 +178,7 @@ impl DocumentSnapshot<'_> {
             });
         }
         if source == DocumentType::Json {
-            let root = DocumentTotals::from_record(entry.tag, entry.value);
+            let root = DocumentCounters::from_record(entry.tag, entry.value);
             return root.map_or(Found::Other, |(id, totals)| Found::LargeJson(id, totals));
         }
         if let Some(id) = CollectionId::from_record(entry.tag, entry.value) {
@@ -196,7 +197,7 @@ impl DocumentSnapshot<'_> {
     fn text(
         &self,
         id: CollectionId,
-        totals: DocumentTotals,
+        totals: DocumentCounters,
         gathered: &mut Gathered<'_>,
     ) -> Result<Vec<u8>> {
         if !gathered.may_copy(tree::DocumentAssembler::required_memory(totals) + totals.length) {
@@ -207,7 +208,7 @@ impl DocumentSnapshot<'_> {
             nodes.add(node);
             true
         })?;
-        Ok(nodes.text().unwrap_or_default())
+        Ok(nodes.assemble_json().unwrap_or_default())
     }
 
     /// Reads the fields of a large hash, in the order of insertion if that is known.
@@ -219,9 +220,11 @@ impl DocumentSnapshot<'_> {
     ) -> Result<()> {
         let mut arrivals = Vec::new();
         let mut add = |field: ElementRef<'_>, arrival| {
-            let name = elements::name_from_suffix(field.suffix());
+            let name = elements::decode_name_suffix(field.suffix());
             match elements::split_deadline(field.value) {
-                _ if field.is_in(CollectionPart::Names) => gathered.add(name, field.value, None),
+                _ if field.belongs_to_part(CollectionPart::Names) => {
+                    gathered.add(name, field.value, None)
+                }
                 Some((at, value)) if at > self.now => gathered.add(name, value, Some(at)),
                 _ => {}
             }
@@ -247,7 +250,8 @@ impl DocumentSnapshot<'_> {
     /// Returns the keys covered by `schema` that the current transaction has written.
     pub(crate) fn uncommitted_keys(&self, schema: &Schema) -> Result<Vec<Key>> {
         let wanted = |(keyspace, key): (_, &[u8])| {
-            (keyspace == self.keyspace.number() && covers(schema, key)).then(|| Key::from(key))
+            (keyspace == self.keyspace.number() && schema_covers_key(schema, key))
+                .then(|| Key::from(key))
         };
         let mut keys = Vec::new();
         for changed in

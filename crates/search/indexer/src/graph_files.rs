@@ -48,7 +48,7 @@ impl GraphFiles {
         let new = self.folder.join("new");
         let write = || {
             let mut file = BufWriter::new(fs::File::create(&new)?);
-            for (field, vectors) in index.vectors() {
+            for (field, vectors) in index.vector_indexes() {
                 write_part(&mut file, |file| file.write_all(field))?;
                 write_part(&mut file, |file| vectors.save_to(file))?;
             }

@@ -10,26 +10,26 @@ use aryavarth_keyspace::Data;
 use aryavarth_search_index::Index;
 use parking_lot::{Mutex, RwLock};
 
-use crate::Definition;
+use crate::IndexDefinition;
 use crate::changes::ChangeRouter;
-use crate::checkpoint::Checkpoints;
+use crate::checkpoint::CheckpointStore;
 use crate::cursors::Cursors;
 use crate::error::Result;
-use crate::live::{LiveIndex, SavedLiveIndex};
+use crate::live::{IndexCheckpoint, LiveIndex};
 use crate::storage::Storage;
-use crate::usage::{Totals, Usage};
+use crate::usage::{IndexResourceUsage, TotalIndexUsage};
 
 pub struct Indexer {
     pub cursors: Cursors,
     store: KvStore,
-    /// The indexes, keyed by the [id](Definition::id) of their definition.
+    /// The indexes, keyed by the [id](IndexDefinition::id) of their definition.
     indexes: RwLock<BTreeMap<u128, Arc<LiveIndex>>>,
     /// Held while an index is added or removed.
     changing: Mutex<()>,
-    totals: Arc<Totals>,
+    totals: Arc<TotalIndexUsage>,
     changes: Arc<ChangeRouter>,
     storage: Arc<Storage>,
-    checkpoints: Mutex<Checkpoints>,
+    checkpoints: Mutex<CheckpointStore>,
     resumed: Once,
     has_started: AtomicBool,
 }
@@ -45,7 +45,7 @@ impl Indexer {
             totals,
             changes,
             storage: Arc::new(Storage::for_store(store)),
-            checkpoints: Mutex::new(Checkpoints::for_store(store)),
+            checkpoints: Mutex::new(CheckpointStore::for_store(store)),
             resumed: Once::new(),
             has_started,
         }
@@ -55,7 +55,7 @@ impl Indexer {
         &self.storage
     }
 
-    pub(crate) fn changes(&self) -> &ChangeRouter {
+    pub(crate) fn change_router(&self) -> &ChangeRouter {
         &self.changes
     }
 
@@ -63,9 +63,9 @@ impl Indexer {
     /// calls wait for it.
     pub(crate) fn restore_from_checkpoint(&self) {
         self.resumed.call_once(|| {
-            let Some(folder) = self.storage.folder() else { return };
+            let Some(folder) = self.storage.segment_directory() else { return };
             let mut all = BTreeMap::new();
-            let resume = |saved: SavedLiveIndex| {
+            let resume = |saved: IndexCheckpoint| {
                 let Ok(definition) = saved.definition() else { return Vec::new() };
                 let index = all.entry(definition.id).or_insert_with(|| self.begin(&definition));
                 if let Err(error) = index.restore(saved, folder) {
@@ -75,29 +75,30 @@ impl Indexer {
             };
             if let Err(why) = self.checkpoints.lock().read(resume, &self.changes) {
                 tracing::warn!(%why, "cannot use the saved search indexes; rebuilding them");
-                all.values().for_each(|index| index.rebuild());
+                all.values().for_each(|index| index.schedule_rebuild());
             }
-            all.values().for_each(|index| index.load_pending());
+            all.values().for_each(|index| index.move_pending_keys_to_scan());
             self.indexes.write().extend(all);
         });
     }
 
     /// Deletes the checkpoint and segment files on a node where indexing has been disabled.
     pub(crate) fn discard_files(&self) {
-        if let Some(folder) = self.storage.folder() {
+        if let Some(folder) = self.storage.segment_directory() {
             self.checkpoints.lock().remove();
-            folder.remove_unused();
+            folder.remove_unused_segments();
         }
     }
 
     /// Writes a checkpoint if one is due, and removes the files that are no longer needed.
-    pub(crate) fn save(&self, data: &Data) -> Result<()> {
-        let Some(folder) = self.storage.folder().filter(|_| self.resumed.is_completed()) else {
+    pub(crate) fn checkpoint_if_due(&self, data: &Data) -> Result<()> {
+        let Some(folder) = self.storage.segment_directory().filter(|_| self.resumed.is_completed())
+        else {
             return Ok(());
         };
         let mut checkpoints = self.checkpoints.lock();
         let version = self.storage.version();
-        if checkpoints.has_clock_gone_back() {
+        if checkpoints.has_clock_moved_backward() {
             tracing::warn!(
                 "the saved search indexes are newer than the system clock; rebuilding them"
             );
@@ -113,45 +114,45 @@ impl Indexer {
                 checkpoints.release_segments();
             }
         }
-        folder.remove_unused();
+        folder.remove_unused_segments();
         outcome
     }
 
     /// Returns whether the indexes that existed at startup have all been built, or one of them has
     /// stalled.
-    pub fn has_started(&self) -> bool {
+    pub fn is_startup_complete(&self) -> bool {
         self.has_started.load(Ordering::Relaxed)
     }
 
-    pub fn mark_started(&self) {
+    pub fn mark_startup_complete(&self) {
         self.has_started.store(true, Ordering::Relaxed);
     }
 
     /// Stops writing index files. Used for a transient store, whose data is discarded when the
     /// process exits.
-    pub fn stop_saving(&self) {
-        self.storage.disable_saving();
+    pub fn disable_persistence(&self) {
+        self.storage.disable_persistence();
     }
 
-    pub fn resume_saving(&self) {
-        self.storage.enable_saving();
+    pub fn enable_persistence(&self) {
+        self.storage.enable_persistence();
         // Rebuild the indexes, because transient ones omit the data that is needed to restore them
         // after a restart.
         self.rebuild_all();
     }
 
     fn rebuild_all(&self) {
-        self.all_indexes().iter().for_each(|(_, index)| index.rebuild());
+        self.all_indexes().iter().for_each(|(_, index)| index.schedule_rebuild());
     }
 
     /// Returns the index for `definition`, if it has been created.
-    pub fn find(&self, definition: &Definition) -> Option<Arc<LiveIndex>> {
+    pub fn find(&self, definition: &IndexDefinition) -> Option<Arc<LiveIndex>> {
         self.indexes.read().get(&definition.id).cloned()
     }
 
     /// Returns the index for `definition`, creating it if necessary. Creation may read from disk,
     /// so do not call this on a worker thread.
-    pub fn get_or_create_index(&self, definition: &Definition) -> Arc<LiveIndex> {
+    pub fn get_or_create_index(&self, definition: &IndexDefinition) -> Arc<LiveIndex> {
         self.find(definition).unwrap_or_else(|| self.add(definition))
     }
 
@@ -184,7 +185,7 @@ impl Indexer {
         self.indexes.read().iter().map(|(id, index)| (*id, Arc::clone(index))).collect()
     }
 
-    fn add(&self, definition: &Definition) -> Arc<LiveIndex> {
+    fn add(&self, definition: &IndexDefinition) -> Arc<LiveIndex> {
         self.restore_from_checkpoint();
         let _changing = self.changing.lock();
         if let Some(index) = self.find(definition) {
@@ -195,7 +196,7 @@ impl Indexer {
         index
     }
 
-    fn begin(&self, definition: &Definition) -> Arc<LiveIndex> {
+    fn begin(&self, definition: &IndexDefinition) -> Arc<LiveIndex> {
         let name = &definition.name;
         // After `FT.ALTER`, prefer the graphs of the previous index, which are newer than the saved
         // file.
@@ -206,7 +207,13 @@ impl Indexer {
         self.store.set_watcher(Some(Arc::clone(&self.changes) as Arc<dyn Watcher>));
         let changes = Arc::clone(&self.changes);
         let storage = Arc::clone(&self.storage);
-        Arc::new(LiveIndex::new(definition, graphs, Usage::new(&self.totals), changes, storage))
+        Arc::new(LiveIndex::new(
+            definition,
+            graphs,
+            IndexResourceUsage::new(&self.totals),
+            changes,
+            storage,
+        ))
     }
 
     /// Removes an index unless a search is still using it. A removed index receives no more

@@ -21,7 +21,7 @@ const LARGE: usize = 2 << 20;
 /// Maximum size of a JSON document, or of the needed fields of a hash, in bytes.
 const LARGEST_DOCUMENT: usize = 64 << 20;
 
-pub(crate) struct KeyMemory<'l> {
+pub(crate) struct KeyMemoryMeter<'l> {
     meter: HeapMeter,
     /// The memory limit for this key, in bytes.
     limit: usize,
@@ -30,13 +30,13 @@ pub(crate) struct KeyMemory<'l> {
     is_refused: Cell<bool>,
 }
 
-impl<'l> KeyMemory<'l> {
+impl<'l> KeyMemoryMeter<'l> {
     /// Starts measuring the memory for one key. `limit` is the memory limit for all indexes, which
     /// also share the `large_keys` lock.
-    pub fn begin(limit: usize, large_keys: &'l Mutex<()>) -> KeyMemory<'l> {
-        KeyMemory {
+    pub fn begin(limit: usize, large_keys: &'l Mutex<()>) -> KeyMemoryMeter<'l> {
+        KeyMemoryMeter {
             meter: HeapMeter::start(),
-            limit: KeyMemory::per_key_limit(limit),
+            limit: KeyMemoryMeter::per_key_limit(limit),
             large_keys,
             turn: OnceCell::new(),
             is_refused: Cell::new(false),
@@ -50,7 +50,7 @@ impl<'l> KeyMemory<'l> {
 
     /// Returns a callback that decides, given its size, whether the next part of a document may be
     /// copied.
-    pub fn copy_limiter(&self) -> impl FnMut(usize) -> bool {
+    pub fn copy_budget_checker(&self) -> impl FnMut(usize) -> bool {
         let mut copied = 0;
         move |bytes| {
             copied += bytes;
@@ -58,15 +58,15 @@ impl<'l> KeyMemory<'l> {
         }
     }
 
-    pub fn exceeded_limit(&self) -> bool {
+    pub fn is_limit_exceeded(&self) -> bool {
         self.is_refused.get()
     }
 }
 
-impl SearchBudget for KeyMemory<'_> {
+impl SearchBudget for KeyMemoryMeter<'_> {
     fn reserve(&self, bytes: usize) -> aryavarth_query::Result<()> {
-        let needed = (self.meter.growth().max(0) as usize).saturating_add(bytes);
-        if needed > self.limit || self.exceeded_limit() {
+        let needed = (self.meter.net_allocated_bytes().max(0) as usize).saturating_add(bytes);
+        if needed > self.limit || self.is_limit_exceeded() {
             self.is_refused.set(true);
             return Err(SearchError::Host(format!(
                 "the key needs more than {} bytes of memory: index fewer or shorter values, or raise \

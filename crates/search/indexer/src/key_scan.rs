@@ -7,31 +7,33 @@ use aryavarth::ScanPosition;
 use aryavarth_query::{FieldSelection, SearchBudget, SlotCoverage};
 use aryavarth_topology::Slot;
 
-use crate::changes::{Key, covers, scan_step};
+use crate::changes::{Key, scan_next_batch, schema_covers_key};
 use crate::error::Result;
 use crate::live::LiveIndex;
-use crate::supervisor::Supervisor;
+use crate::supervisor::IndexingContext;
 
 /// Scans the store for all keys that the index would contain. `memory` limits the size of the
 /// result.
 pub(crate) fn scan_keys(
     live: &LiveIndex,
     part: SlotCoverage<'_>,
-    supervisor: &dyn Supervisor<'_>,
+    supervisor: &dyn IndexingContext<'_>,
     memory: &dyn SearchBudget,
 ) -> Result<Vec<Vec<u8>>> {
     let schema = &live.schema;
-    let names = live.schema.needed_fields();
+    let names = live.schema.required_fields();
     let is_asked = |key: &Key| match part {
-        SlotCoverage::Whole => covers(schema, key),
-        SlotCoverage::Slots(accepts) => covers(schema, key) && accepts(Slot::for_key(key).number()),
+        SlotCoverage::Whole => schema_covers_key(schema, key),
+        SlotCoverage::Slots(accepts) => {
+            schema_covers_key(schema, key) && accepts(Slot::for_key(key).number())
+        }
     };
     let mut keys = BTreeSet::new();
     let mut next = Some(ScanPosition::START);
     while let Some(position) = next {
         supervisor.check()?;
         let mut found = Vec::new();
-        next = scan_step(supervisor.keyspace(), position, &mut found)?;
+        next = scan_next_batch(supervisor.keyspace(), position, &mut found)?;
         let moment = supervisor.moment()?;
         if next.is_none() {
             found.extend(
@@ -42,10 +44,14 @@ pub(crate) fn scan_keys(
             supervisor.check()?;
             memory.reserve(0)?;
 
-            let of_key = live.usage.begin_key(supervisor.memory_limit());
+            let of_key = live.usage.start_key_memory_meter(supervisor.memory_limit());
             let wanted = FieldSelection::Fields(&names);
-            let stored =
-                moment.document(&key, schema.source, wanted, &mut of_key.copy_limiter())?;
+            let stored = moment.read_document(
+                &key,
+                schema.source,
+                wanted,
+                &mut of_key.copy_budget_checker(),
+            )?;
             let is_indexed =
                 || stored.is_some_and(|stored| schema.accepts_document(&key, stored, &of_key));
             if aryavarth_base::containment::contain_panic("a key of a dropped index", is_indexed)

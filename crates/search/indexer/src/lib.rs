@@ -45,12 +45,12 @@ mod supervisor;
 mod upkeep;
 mod usage;
 
-pub use aryavarth_query::Definition;
+pub use aryavarth_query::IndexDefinition;
 
 pub use self::background::run_indexing_loop;
-pub use self::call::{RunningSearch, SearchCall, answer_for_shards, command_error};
+pub use self::call::{RunningSearch, SearchCall, command_error, run_as_shard_leader};
 pub use self::document_snapshot::UncommittedWrites;
 pub use self::error::{IndexerError, Result};
 pub use self::indexer::Indexer;
-pub use self::live::{LiveIndex, Status};
+pub use self::live::{LiveIndex, SearchIndexStatus};
 pub use self::merging::run_merge_loop;

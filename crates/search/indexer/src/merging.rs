@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use aryavarth_base::clock;
 use aryavarth_keyspace::Data;
-use aryavarth_postings::{Destination, PostingsError, SegmentName};
+use aryavarth_postings::{PostingsError, SegmentDestination, SegmentName};
 
-use crate::background::BackgroundSupervisor;
+use crate::background::BackgroundIndexingContext;
 use crate::document_snapshot::UncommittedWrites;
 use crate::error::IndexerError;
 use crate::indexer::Indexer;
@@ -21,21 +21,26 @@ const SCRUBBED: usize = 256 << 10;
 
 /// Merges and scrubs segments until the server shuts down.
 pub fn run_merge_loop(data: &Data, indexer: &Indexer) {
-    let background = BackgroundSupervisor { data, uncommitted: &UncommittedWrites::default() };
+    let background = BackgroundIndexingContext { data, uncommitted: &UncommittedWrites::default() };
     let mut paused_until = Duration::ZERO;
     let mut is_failing = false;
     let mut scrub = Scrub::default();
-    while !data.shutdown().is_requested() {
-        let folder = indexer.storage().folder().filter(|_| clock::monotonic() >= paused_until);
+    while !data.shutdown_signal().is_requested() {
+        let folder = indexer
+            .storage()
+            .segment_directory()
+            .filter(|_| clock::monotonic_now() >= paused_until);
         let mut has_merged = false;
         for (_, index) in indexer.all_indexes() {
-            match index.merge(folder.map_or(Destination::Memory, Destination::Folder), &background)
-            {
+            match index.merge_segments(
+                folder.map_or(SegmentDestination::Memory, SegmentDestination::Folder),
+                &background,
+            ) {
                 Ok(true) => (has_merged, is_failing) = (true, is_failing && folder.is_none()),
                 // Only write errors are handled here, because the indexing thread rebuilds a
                 // corrupt index.
                 Err(IndexerError::Files(error @ PostingsError::NotWritten { .. })) => {
-                    paused_until = clock::monotonic() + ERROR_DELAY;
+                    paused_until = clock::monotonic_now() + ERROR_DELAY;
                     if !std::mem::replace(&mut is_failing, true) {
                         tracing::warn!(index = %index.name.escape_ascii(), %error, "failed to merge a search index");
                     }
@@ -45,7 +50,7 @@ pub fn run_merge_loop(data: &Data, indexer: &Indexer) {
         }
         if !has_merged {
             scrub.step(indexer.all_indexes().into_iter().map(|(_, index)| index));
-            data.shutdown().is_requested_within(INTERVAL);
+            data.shutdown_signal().wait_timeout(INTERVAL);
         }
     }
 }

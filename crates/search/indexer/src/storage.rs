@@ -11,7 +11,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 
 use aryavarth::KvStore;
-use aryavarth_postings::{Destination, PostingsError, SegmentDirectory};
+use aryavarth_postings::{PostingsError, SegmentDestination, SegmentDirectory};
 use aryavarth_search_index::Index;
 
 use crate::graph_files::GraphFiles;
@@ -36,21 +36,21 @@ impl Storage {
         Storage { folder, graphs, is_stopped, is_failing, version }
     }
 
-    pub fn disable_saving(&self) {
+    pub fn disable_persistence(&self) {
         self.is_stopped.store(true, Relaxed);
     }
 
-    pub fn enable_saving(&self) {
+    pub fn enable_persistence(&self) {
         self.is_stopped.store(false, Relaxed);
     }
 
-    pub fn is_stopped(&self) -> bool {
+    pub fn is_persistence_disabled(&self) -> bool {
         self.is_stopped.load(Relaxed)
     }
 
     /// Returns the segment directory, or `None` while saving is disabled.
-    pub fn folder(&self) -> Option<&Arc<SegmentDirectory>> {
-        (!self.is_stopped()).then_some(&self.folder)
+    pub fn segment_directory(&self) -> Option<&Arc<SegmentDirectory>> {
+        (!self.is_persistence_disabled()).then_some(&self.folder)
     }
 
     pub fn record_change(&self) {
@@ -65,8 +65,8 @@ impl Storage {
     /// memory until a merge moves it to disk.
     pub fn flush(&self, index: &mut Index) -> Result<(), PostingsError> {
         self.record_change();
-        if let Some(folder) = self.folder() {
-            let outcome = index.flush(Destination::Folder(folder));
+        if let Some(folder) = self.segment_directory() {
+            let outcome = index.flush(SegmentDestination::Folder(folder));
             match (self.is_failing.swap(outcome.is_err(), Relaxed), outcome) {
                 (_, Ok(())) => return Ok(()),
                 (false, Err(error)) => {
@@ -75,6 +75,6 @@ impl Storage {
                 (true, Err(_)) => {}
             }
         }
-        index.flush(Destination::Memory)
+        index.flush(SegmentDestination::Memory)
     }
 }

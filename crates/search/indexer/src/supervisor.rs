@@ -9,7 +9,7 @@ use crate::error::Result;
 
 /// Provides store access and limits to indexing work. Implemented by searches and by the background
 /// thread.
-pub trait Supervisor<'m> {
+pub trait IndexingContext<'m> {
     fn data(&self) -> &Data;
 
     /// Returns the keyspace of database 0.

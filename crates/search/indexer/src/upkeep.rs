@@ -7,11 +7,11 @@ use std::time::Duration;
 use aryavarth_base::clock;
 use aryavarth_keyspace::Data;
 
-use crate::Definition;
+use crate::IndexDefinition;
 use crate::indexer::Indexer;
 use crate::live::LiveIndex;
 use crate::storage::Storage;
-use crate::supervisor::Supervisor;
+use crate::supervisor::IndexingContext;
 
 /// How long a dropped index is kept for reuse, because some applications drop and recreate their
 /// index at every startup.
@@ -60,7 +60,7 @@ impl IndexMaintenance {
     pub fn sync_definitions<'d>(
         &mut self,
         indexer: &Indexer,
-        definitions: impl Iterator<Item = &'d Definition>,
+        definitions: impl Iterator<Item = &'d IndexDefinition>,
         memory_limit: usize,
         now: Duration,
     ) {
@@ -91,7 +91,7 @@ impl IndexMaintenance {
             }
             if now - notes.last_retry > RETRY_DELAY {
                 notes.last_retry = now;
-                index.retry();
+                index.retry_failed_build();
             }
         }
         dropped.sort_unstable();
@@ -105,7 +105,7 @@ impl IndexMaintenance {
         }
         let all = indexer.all_indexes();
         if all.len() < self.notes.len() {
-            all.iter().for_each(|(_, index)| index.retry());
+            all.iter().for_each(|(_, index)| index.retry_failed_build());
         }
         // If a small index has pushed the total over the limit, evict the largest one. Wait if a
         // dropped or unfinished index may free the memory instead.
@@ -123,7 +123,7 @@ impl IndexMaintenance {
         // Do not delete unused graph files right after startup, when the node may not know its
         // definitions yet.
         if now - *self.last_sweep.get_or_insert(now) > RETRY_DELAY
-            && !indexer.storage().is_stopped()
+            && !indexer.storage().is_persistence_disabled()
         {
             self.last_sweep = Some(now);
             indexer.storage().graphs.retain(all.iter().map(|(_, index)| &*index.name));
@@ -135,11 +135,11 @@ impl IndexMaintenance {
     pub fn run_maintenance_step(
         &mut self,
         indexer: &Indexer,
-        supervisor: &dyn Supervisor<'_>,
+        supervisor: &dyn IndexingContext<'_>,
         now: Duration,
     ) -> bool {
         // A delivery error is ignored here, because searches and checkpoints report it.
-        let _ = indexer.changes().deliver(supervisor.data());
+        let _ = indexer.change_router().deliver_changes(supervisor.data());
         if now - self.last_checkpoint > CHECKPOINT_INTERVAL {
             self.checkpoint(indexer, supervisor.data());
         }
@@ -155,7 +155,7 @@ impl IndexMaintenance {
                 // keep all clients waiting.
                 if matches!(error, crate::IndexerError::Store(it) if !matches!(it, aryavarth::Error::SnapshotEnded))
                 {
-                    indexer.mark_started();
+                    indexer.mark_startup_complete();
                 }
                 if !notes.is_failing && matches!(error, crate::IndexerError::Store(_)) {
                     tracing::warn!(index = %index.name.escape_ascii(), %error, "indexing stalled");
@@ -173,8 +173,8 @@ impl IndexMaintenance {
     }
 
     fn checkpoint(&mut self, indexer: &Indexer, data: &Data) {
-        let outcome = indexer.save(data);
-        self.last_checkpoint = clock::monotonic();
+        let outcome = indexer.checkpoint_if_due(data);
+        self.last_checkpoint = clock::monotonic_now();
         if let (false, Err(error)) =
             (std::mem::replace(&mut self.is_failing, outcome.is_err()), outcome)
         {
@@ -193,12 +193,12 @@ impl IndexMaintenance {
 
 impl MaintenanceState {
     fn save(&mut self, storage: &Storage, live: &LiveIndex) {
-        if storage.is_stopped() {
+        if storage.is_persistence_disabled() {
             return;
         }
         let saved = live.with_complete_index(|index| {
             let documents = index.document_count();
-            let changes = index.graph_changes();
+            let changes = index.graph_change_count();
             let is_due =
                 changes.abs_diff(self.saved_changes) >= FEWEST_CHANGES.max(documents / 100);
             is_due.then(|| (storage.graphs.write(&live.name, index), changes))

@@ -10,7 +10,7 @@ use aryavarth_search_index::Index;
 use parking_lot::Mutex;
 
 use crate::changes::PendingMemory;
-use crate::key_memory::KeyMemory;
+use crate::key_memory::KeyMemoryMeter;
 
 /// Number of pending keys above which an index throttles writes to the keys that it covers.
 const MAX_BACKLOG: usize = 4096;
@@ -23,7 +23,7 @@ const LONGEST_SPAN: Duration = Duration::from_secs(1);
 
 /// Resource usage summed over all indexes.
 #[derive(Default)]
-pub(crate) struct Totals {
+pub(crate) struct TotalIndexUsage {
     /// The memory used by all indexes, in bytes.
     pub memory: AtomicUsize,
     /// The memory used by the write buffers of all indexes, in bytes. It is included in `memory`.
@@ -38,8 +38,8 @@ pub(crate) struct Totals {
 }
 
 /// The memory and backpressure of one index.
-pub(crate) struct Usage {
-    totals: Arc<Totals>,
+pub(crate) struct IndexResourceUsage {
+    totals: Arc<TotalIndexUsage>,
     memory: AtomicUsize,
     buffer: AtomicUsize,
     files: AtomicUsize,
@@ -49,10 +49,10 @@ pub(crate) struct Usage {
     nanos_per_key: AtomicU64,
 }
 
-impl Usage {
-    pub fn new(totals: &Arc<Totals>) -> Usage {
+impl IndexResourceUsage {
+    pub fn new(totals: &Arc<TotalIndexUsage>) -> IndexResourceUsage {
         totals.indexes.fetch_add(1, Relaxed);
-        Usage {
+        IndexResourceUsage {
             totals: Arc::clone(totals),
             memory: 0.into(),
             buffer: 0.into(),
@@ -100,16 +100,16 @@ impl Usage {
 
     /// Starts measuring the memory used to index one key. `limit` is the memory limit for all
     /// indexes.
-    pub fn begin_key(&self, limit: usize) -> KeyMemory<'_> {
-        KeyMemory::begin(limit, &self.totals.large_keys)
+    pub fn start_key_memory_meter(&self, limit: usize) -> KeyMemoryMeter<'_> {
+        KeyMemoryMeter::begin(limit, &self.totals.large_keys)
     }
 
-    pub fn pending_bytes(&self) -> PendingMemory {
+    pub fn pending_memory(&self) -> PendingMemory {
         Arc::clone(&self.totals.pending_bytes)
     }
 
     /// Records how long it took to index a key.
-    pub fn record_key_time(&self, time: Duration) {
+    pub fn record_key_indexing_time(&self, time: Duration) {
         let mean = self.nanos_per_key.load(Relaxed);
         // Cap outliers, because a single stall or huge value says little about the following keys.
         let nanos = (time.as_nanos() as u64).min(8 * mean + 1_000_000);
@@ -140,7 +140,7 @@ impl Usage {
     }
 }
 
-impl Drop for Usage {
+impl Drop for IndexResourceUsage {
     fn drop(&mut self) {
         self.update_sizes(None);
         self.totals.indexes.fetch_sub(1, Relaxed);
@@ -154,8 +154,8 @@ mod tests {
     /// Returns how long writers are throttled for `backlog` keys, given earlier per-key indexing
     /// times in microseconds.
     fn delay(times: &[u64], backlog: usize) -> Duration {
-        let usage = Usage::new(&Arc::default());
-        times.iter().for_each(|time| usage.record_key_time(Duration::from_micros(*time)));
+        let usage = IndexResourceUsage::new(&Arc::default());
+        times.iter().for_each(|time| usage.record_key_indexing_time(Duration::from_micros(*time)));
         usage.record_backlog(backlog, Duration::ZERO);
         usage.throttle_deadline()
     }

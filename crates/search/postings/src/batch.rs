@@ -36,7 +36,7 @@ impl BatchIntersector<'_> {
     }
 
     /// Returns the next unprocessed document, relative to `base`.
-    pub fn next(&self) -> Option<u32> {
+    pub fn peek_document(&self) -> Option<u32> {
         self.documents.get(self.next).map(|document| document - self.base)
     }
 

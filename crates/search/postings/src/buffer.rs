@@ -4,12 +4,12 @@
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-use crate::columns::GrowingColumn;
+use crate::columns::ColumnBuilder;
 
 #[derive(Default)]
 pub struct Buffer {
     pub(crate) terms: BTreeMap<Term, BufferedPostings>,
-    pub(crate) columns: Vec<GrowingColumn>,
+    pub(crate) columns: Vec<ColumnBuilder>,
     documents: u32,
 }
 
@@ -88,14 +88,14 @@ impl Buffer {
 
     /// Adds a link: a term that has no postings of its own and refers to another term. Segment
     /// merges keep the link for as long as its [target](crate::Merge::target_of) exists.
-    pub fn add_link(&mut self, term: &[u8]) {
+    pub fn add_term_alias(&mut self, term: &[u8]) {
         self.terms.entry(term.into()).or_default();
     }
 
     /// Appends `bytes` to the current document's value in `column`, which is initially empty.
     pub fn add_value(&mut self, column: usize, bytes: &[u8]) {
         if column >= self.columns.len() {
-            self.columns.resize_with(column + 1, GrowingColumn::default);
+            self.columns.resize_with(column + 1, ColumnBuilder::default);
         }
         self.columns[column].append(self.documents - 1, bytes);
     }

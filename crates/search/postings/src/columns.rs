@@ -9,7 +9,7 @@
 use std::io::{self, Write};
 
 use crate::error::Result;
-use crate::files::CheckedFile;
+use crate::files::ChecksummedFile;
 
 type Number = [u8; 4];
 
@@ -50,12 +50,12 @@ impl<'l> Column<'l> {
 }
 
 #[derive(Default)]
-pub(crate) struct GrowingColumn {
+pub(crate) struct ColumnBuilder {
     values: Vec<u8>,
     ends: Vec<Number>,
 }
 
-impl GrowingColumn {
+impl ColumnBuilder {
     pub fn append(&mut self, document: u32, bytes: &[u8]) {
         self.ends.resize(document as usize, encode(self.values.len()));
         self.values.extend_from_slice(bytes);
@@ -75,7 +75,7 @@ pub(crate) struct ColumnTable {
 }
 
 impl ColumnTable {
-    pub fn read(file: &CheckedFile) -> Result<ColumnTable> {
+    pub fn read(file: &ChecksummedFile) -> Result<ColumnTable> {
         let end = file.length().saturating_sub(8);
         let counts = file.read(end..end + 8)?.as_chunks().0;
         let table = file.read(end.saturating_sub(8 * read(&counts[0]))..end)?;
@@ -91,7 +91,7 @@ impl ColumnTable {
         self.ends[..number].last().map_or(0, |[_, end]| read(end))
     }
 
-    pub fn column<'f>(&self, file: &'f CheckedFile, number: usize) -> Result<Column<'f>> {
+    pub fn column<'f>(&self, file: &'f ChecksummedFile, number: usize) -> Result<Column<'f>> {
         let Some([middle, end]) = self.ends.get(number) else { return Ok(Column::default()) };
         let start = self.start_of(number);
         let (values, ends) = file.read(start..read(end))?.split_at(read(middle) - start);

@@ -6,7 +6,7 @@ use std::ops::Range;
 use tantivy::termdict::TermStreamer;
 
 use crate::buffer::{Buffer, BufferedPostings, Term};
-use crate::columns::{Column, GrowingColumn};
+use crate::columns::{Column, ColumnBuilder};
 use crate::error::Result;
 use crate::fuzzy::{FuzzyAutomaton, PrefixedFuzzyAutomaton};
 use crate::postings::Postings;
@@ -55,7 +55,7 @@ impl<'l> Layer<'l> {
     pub fn column(self, number: usize) -> Result<Column<'l>> {
         let mut column = match self.source {
             Source::Buffer(it) => {
-                it.columns.get(number).map(GrowingColumn::column).unwrap_or_default()
+                it.columns.get(number).map(ColumnBuilder::column).unwrap_or_default()
             }
             Source::Segment(segment) => segment.column(number)?,
         };
@@ -63,7 +63,7 @@ impl<'l> Layer<'l> {
         Ok(column)
     }
 
-    pub fn find(self, term: &[u8]) -> Result<Option<Postings<'l>>> {
+    pub fn find_postings(self, term: &[u8]) -> Result<Option<Postings<'l>>> {
         Ok(match self.source {
             Source::Buffer(buffer) => {
                 buffer.terms.get(&term.into()).map(|it| Postings::from_buffer(it, self.base))
@@ -89,7 +89,7 @@ impl<'l> Layer<'l> {
 
     /// Counts the terms in the range `first..end`, up to a limit of `most`. `end` must not be less
     /// than `first`.
-    pub fn count_between(self, first: &[u8], end: &[u8], most: usize) -> Result<usize> {
+    pub fn count_terms_in_range(self, first: &[u8], end: &[u8], most: usize) -> Result<usize> {
         let segment = match self.source {
             Source::Buffer(it) => {
                 return Ok(it.terms.range(Term::from(first)..end.into()).take(most).count());

@@ -41,7 +41,7 @@ pub use self::error::{PostingsError, Result};
 pub use self::files::{SegmentDirectory, SegmentName};
 pub use self::fuzzy::FuzzyAutomaton;
 pub use self::layer::{Layer, Terms};
-pub use self::merge::{Destination, Merge};
+pub use self::merge::{SegmentDestination, SegmentMerger};
 pub use self::positions::Positions;
 pub use self::postings::Postings;
 pub use self::segment::Segment;

@@ -17,7 +17,7 @@ use tantivy::directory::{
 use tantivy::schema::{Field, Schema, TEXT};
 use tantivy::{Directory, Index, IndexSettings, InvertedIndexReader, SegmentReader};
 
-use crate::files::{CheckedFile, EXTENSIONS};
+use crate::files::{ChecksummedFile, EXTENSIONS};
 
 pub(crate) const FIELD: Field = Field::from_field_id(0);
 
@@ -45,7 +45,9 @@ pub(crate) fn write_footer(file: &mut impl Write) -> io::Result<()> {
 }
 
 /// Opens tantivy's inverted index reader on `files`, which must be in the order of [`EXTENSIONS`].
-pub(crate) fn open(files: &[Arc<CheckedFile>]) -> tantivy::Result<Arc<InvertedIndexReader>> {
+pub(crate) fn open_inverted_index(
+    files: &[Arc<ChecksummedFile>],
+) -> tantivy::Result<Arc<InvertedIndexReader>> {
     let mut schema = Schema::builder();
     schema.add_text_field("terms", TEXT);
     let index =
@@ -55,7 +57,7 @@ pub(crate) fn open(files: &[Arc<CheckedFile>]) -> tantivy::Result<Arc<InvertedIn
 
 /// A read-only tantivy directory that serves the files of one segment and discards metadata writes.
 #[derive(Clone, Debug)]
-struct OneSegment(Vec<Arc<CheckedFile>>);
+struct OneSegment(Vec<Arc<ChecksummedFile>>);
 
 impl Directory for OneSegment {
     fn get_file_handle(&self, path: &Path) -> Result<Arc<dyn FileHandle>, OpenReadError> {

@@ -21,24 +21,24 @@ use crate::segment::Segment;
 const DROPPED: u32 = u32::MAX;
 
 #[derive(Clone, Copy)]
-pub enum Destination<'f> {
+pub enum SegmentDestination<'f> {
     Folder(&'f Arc<SegmentDirectory>),
     Memory,
 }
 
-pub struct Merge<'m> {
+pub struct SegmentMerger<'m> {
     /// The layers to merge, whose document numbers must be contiguous.
     pub layers: &'m [Layer<'m>],
     pub is_current: &'m dyn Fn(u32) -> bool,
-    /// Maps a [link](crate::Buffer::add_link) to the term that it refers to.
+    /// Maps a [link](crate::Buffer::add_term_alias) to the term that it refers to.
     pub target_of: fn(&[u8]) -> Vec<u8>,
     pub is_cancelled: &'m dyn Fn() -> bool,
 }
 
-impl Merge<'_> {
+impl SegmentMerger<'_> {
     /// Writes the merged segment without syncing its files. Returns `None` if no live documents
     /// remain.
-    pub fn write(&self, destination: Destination<'_>) -> Result<Option<Segment>> {
+    pub fn write(&self, destination: SegmentDestination<'_>) -> Result<Option<Segment>> {
         let mut numbers = Vec::new();
         let mut documents = 0;
         for document in self.layers.iter().flat_map(|layer| layer.document_range()) {
@@ -50,11 +50,11 @@ impl Merge<'_> {
             return Ok(None);
         }
         let folder =
-            if let Destination::Folder(folder) = destination { Some(folder) } else { None };
+            if let SegmentDestination::Folder(folder) = destination { Some(folder) } else { None };
         let writer =
             Writer { merge: self, base: self.layers[0].document_range().start, numbers, documents };
         let written = writer.write(folder);
-        if let Some(corruption) = self.segments().find_map(Segment::corruption) {
+        if let Some(corruption) = self.segments().find_map(Segment::corruption_error) {
             return Err(corruption);
         }
         written.map(Some).map_err(|error| match (self.is_cancelled)() {
@@ -78,7 +78,7 @@ impl From<PostingsError> for io::Error {
 }
 
 struct Writer<'m> {
-    merge: &'m Merge<'m>,
+    merge: &'m SegmentMerger<'m>,
     base: u32,
     /// The new number of each input document, indexed by its old number minus `base`.
     numbers: Vec<u32>,
@@ -113,7 +113,7 @@ impl Writer<'_> {
         parts.into_iter().try_for_each(CompositeWrite::close)?;
         self.write_columns(columns)?;
         Ok(match claim {
-            Some(claim) => Segment::from_guard(claim)?,
+            Some(claim) => Segment::open_reserved(claim)?,
             None => Segment::from_files(files.iter().map(FileWriter::to_file))?,
         })
     }
@@ -147,7 +147,7 @@ impl Writer<'_> {
                 output.new_term(&term, 0, true)?;
                 is_open = true;
             }
-            if is_open && postings.count() > 0 {
+            if is_open && postings.document_count() > 0 {
                 postings.for_each_with_positions(&mut positions, |document, positions| {
                     let Some(number) = self.number(document) else { return };
                     let mut last = 0;
@@ -172,14 +172,14 @@ impl Writer<'_> {
     /// Returns whether any live document contains the term or, if it is a link, its target.
     fn is_needed(&self, layer: Layer<'_>, term: &[u8], postings: &Postings<'_>) -> Result<bool> {
         let dropped = self.numbers.len() - self.documents as usize;
-        if dropped == 0 || postings.count() > dropped {
+        if dropped == 0 || postings.document_count() > dropped {
             return Ok(true);
         }
         let mut is_needed = false;
         let note = |document| is_needed |= self.number(document).is_some();
-        if postings.count() > 0 {
+        if postings.document_count() > 0 {
             postings.for_each_document(note)?;
-        } else if let Some(target) = layer.find(&(self.merge.target_of)(term))? {
+        } else if let Some(target) = layer.find_postings(&(self.merge.target_of)(term))? {
             target.for_each_document(note)?;
         }
         Ok(is_needed)

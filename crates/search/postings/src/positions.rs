@@ -55,7 +55,7 @@ impl Positions {
 
     /// Returns the positions in the nth matching document, or an empty slice if there is none.
     #[inline]
-    pub fn nth(&self, number: usize) -> &[u32] {
+    pub fn document_positions(&self, number: usize) -> &[u32] {
         self.documents
             .get(number)
             .map_or(&[], |it| &self.all[it.start as usize..][..it.count as usize])
@@ -64,7 +64,7 @@ impl Positions {
     /// Returns a 64-bit signature for each document, in which bit `position % 64` is set for each
     /// of its positions.
     #[inline]
-    pub fn signatures(&self) -> impl Iterator<Item = u64> {
+    pub fn position_bitmasks(&self) -> impl Iterator<Item = u64> {
         self.documents.iter().map(|span| {
             let positions = &self.all[span.start as usize..];
             let count = span.count as usize;

@@ -50,14 +50,14 @@ impl<'l> Postings<'l> {
     }
 
     /// Returns the number of documents that contain the term.
-    pub fn count(&self) -> usize {
+    pub fn document_count(&self) -> usize {
         match &self.source {
             Source::Buffered(list) => list.documents as usize,
             Source::Stored(_, info) => info.doc_freq as usize,
         }
     }
 
-    pub fn last(&self) -> Result<Option<u32>> {
+    pub fn last_document(&self) -> Result<Option<u32>> {
         if let Source::Buffered(list) = self.source {
             return Ok(list.last_document().map(|document| self.base + document));
         }
@@ -136,8 +136,8 @@ impl<'l> Postings<'l> {
             }
         };
         let mut blocks = blocks(segment, info, WithFreqs)?;
-        let mut batch = BatchIntersector::new(documents, self.base, self.count());
-        while batch.next().is_some_and(|next| blocks.seek(next) < blocks.docs().len()) {
+        let mut batch = BatchIntersector::new(documents, self.base, self.document_count());
+        while batch.peek_document().is_some_and(|next| blocks.seek(next) < blocks.docs().len()) {
             for &(at, place) in batch.intersect_block(blocks.docs()) {
                 show(place as usize, blocks.freq(at as usize));
             }
@@ -148,7 +148,7 @@ impl<'l> Postings<'l> {
 
     /// Adds the term's positions in `documents` to `found`. The documents must meet the same
     /// requirements as for [`for_each_frequency`](Postings::for_each_frequency).
-    pub fn positions(&self, documents: &[u32], found: &mut Positions) -> Result<()> {
+    pub fn collect_positions(&self, documents: &[u32], found: &mut Positions) -> Result<()> {
         let (segment, info) = match &self.source {
             Source::Stored(segment, info) => (segment, info),
             Source::Buffered(list) => {
@@ -158,11 +158,12 @@ impl<'l> Postings<'l> {
         };
         let mut blocks = blocks(segment, info, WithFreqs)?;
         let mut reader = segment.positions(info)?;
-        let mut batch = BatchIntersector::new(documents, self.base, self.count());
-        let (mut first, mut offset) =
-            Some(self.last_block.get()).filter(|it| Some(it.0) <= batch.next()).unwrap_or_default();
+        let mut batch = BatchIntersector::new(documents, self.base, self.document_count());
+        let (mut first, mut offset) = Some(self.last_block.get())
+            .filter(|it| Some(it.0) <= batch.peek_document())
+            .unwrap_or_default();
         blocks.seek(first);
-        while let (Some(next), Some(&last)) = (batch.next(), blocks.docs().last()) {
+        while let (Some(next), Some(&last)) = (batch.peek_document(), blocks.docs().last()) {
             if last < next {
                 (first, offset) =
                     (last + 1, offset + u64::from(blocks.freqs().iter().sum::<u32>()));

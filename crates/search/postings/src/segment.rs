@@ -14,7 +14,7 @@ use tantivy::postings::TermInfo;
 
 use crate::columns::{Column, ColumnTable};
 use crate::error::{PostingsError, Result};
-use crate::files::{CheckedFile, EXTENSIONS, SegmentDirectory, SegmentFilesGuard, SegmentName};
+use crate::files::{ChecksummedFile, EXTENSIONS, SegmentDirectory, SegmentFilesGuard, SegmentName};
 use crate::library;
 
 /// The index of the positions file in [`EXTENSIONS`].
@@ -23,7 +23,7 @@ const COLUMNS: usize = 3;
 
 pub struct Segment {
     pub(crate) reader: Arc<InvertedIndexReader>,
-    files: Vec<Arc<CheckedFile>>,
+    files: Vec<Arc<ChecksummedFile>>,
     table: ColumnTable,
     /// Protects the segment's files from deletion. `None` for an in-memory segment.
     claim: Option<SegmentFilesGuard>,
@@ -35,19 +35,24 @@ impl Segment {
     /// Opens a segment that was previously [synced](Segment::sync). Only the term dictionary is
     /// read up front.
     pub fn open(folder: &Arc<SegmentDirectory>, name: SegmentName) -> Result<Segment> {
-        Ok(Segment { is_synced: true.into(), ..Segment::from_guard(folder.reserve_segment(name))? })
+        Ok(Segment {
+            is_synced: true.into(),
+            ..Segment::open_reserved(folder.reserve_segment(name))?
+        })
     }
 
-    pub(crate) fn from_guard(claim: SegmentFilesGuard) -> Result<Segment> {
-        let files = EXTENSIONS.iter().map(|it| CheckedFile::open(claim.disk(), claim.path(it)));
+    pub(crate) fn open_reserved(claim: SegmentFilesGuard) -> Result<Segment> {
+        let files = EXTENSIONS.iter().map(|it| ChecksummedFile::open(claim.disk(), claim.path(it)));
         let segment = Segment::from_files(files)?;
         Ok(Segment { claim: Some(claim), ..segment })
     }
 
-    pub(crate) fn from_files(files: impl Iterator<Item = Result<CheckedFile>>) -> Result<Segment> {
+    pub(crate) fn from_files(
+        files: impl Iterator<Item = Result<ChecksummedFile>>,
+    ) -> Result<Segment> {
         let mut meter = HeapMeter::start();
         let files: Vec<_> = files.map(|file| file.map(Arc::new)).collect::<Result<_>>()?;
-        let reader = library::open(&files).map_err(|error| fail(&files, error))?;
+        let reader = library::open_inverted_index(&files).map_err(|error| fail(&files, error))?;
         let table = ColumnTable::read(&files[COLUMNS])?;
         Ok(Segment {
             reader,
@@ -107,8 +112,8 @@ impl Segment {
 
     /// Returns the first corruption that any read encountered. The result of a read is valid only
     /// if this returns `None` afterwards.
-    pub fn corruption(&self) -> Option<PostingsError> {
-        self.files.iter().find_map(|file| file.corruption())
+    pub fn corruption_error(&self) -> Option<PostingsError> {
+        self.files.iter().find_map(|file| file.corruption_error())
     }
 
     /// Marks the segment as corrupt.
@@ -134,6 +139,9 @@ impl Segment {
 
 /// Returns the corruption recorded by any of `files`. If there is none, blames the first file,
 /// because tantivy's errors do not identify one.
-fn fail(files: &[Arc<CheckedFile>], detail: impl Display) -> PostingsError {
-    files.iter().find_map(|file| file.corruption()).unwrap_or_else(|| files[0].mark_corrupt(detail))
+fn fail(files: &[Arc<ChecksummedFile>], detail: impl Display) -> PostingsError {
+    files
+        .iter()
+        .find_map(|file| file.corruption_error())
+        .unwrap_or_else(|| files[0].mark_corrupt(detail))
 }

@@ -19,7 +19,7 @@ fn buffer(documents: impl Iterator<Item = u32>) -> Buffer {
             let term = step.to_string();
             (0..=document % 6)
                 .for_each(|it| _ = buffer.add_term(term.as_bytes(), it * step + document));
-            buffer.add_link(format!(">{term}").as_bytes());
+            buffer.add_term_alias(format!(">{term}").as_bytes());
             buffer.add_value(usize::from(step > 3), term.as_bytes());
         }
         buffer.add_value(3, &document.to_le_bytes());
@@ -30,10 +30,14 @@ fn buffer(documents: impl Iterator<Item = u32>) -> Buffer {
 fn merge(
     layers: &[Layer<'_>],
     is_current: &dyn Fn(u32) -> bool,
-    to: Destination<'_>,
+    to: SegmentDestination<'_>,
 ) -> Result<Segment> {
-    let merge =
-        Merge { layers, is_current, target_of: |it| it[1..].to_vec(), is_cancelled: &|| false };
+    let merge = SegmentMerger {
+        layers,
+        is_current,
+        target_of: |it| it[1..].to_vec(),
+        is_cancelled: &|| false,
+    };
     merge.write(to).map(Option::unwrap)
 }
 
@@ -44,8 +48,8 @@ fn content(layer: Layer<'_>) -> Result<Vec<String>> {
     while let Some((term, postings)) = terms.next_with_prefix(b"") {
         lines.push(format!(
             "{term:?} {:?} {}",
-            postings.last()?,
-            layer.count_between(term, b"z", 5)?
+            postings.last_document()?,
+            layer.count_terms_in_range(term, b"z", 5)?
         ));
         postings.for_each_document(|document| lines.push(document.to_string()))?;
         for step in [1, 5, 40, 200] {
@@ -55,12 +59,12 @@ fn content(layer: Layer<'_>) -> Result<Vec<String>> {
                     lines.push(format!("{place} {count}"))
                 })?;
                 let mut found = Positions::default();
-                postings.positions(some, &mut found)?;
+                postings.collect_positions(some, &mut found)?;
                 lines.extend(
                     found
-                        .signatures()
+                        .position_bitmasks()
                         .enumerate()
-                        .map(|(at, it)| format!("{it} {:?}", found.nth(at))),
+                        .map(|(at, it)| format!("{it} {:?}", found.document_positions(at))),
                 );
             }
         }
@@ -76,10 +80,11 @@ fn content(layer: Layer<'_>) -> Result<Vec<String>> {
 fn a_merge_has_exactly_the_current_documents() {
     let first = buffer(0..512);
     let second = buffer(512..900);
-    let segment = merge(&[Layer::from_buffer(&first, 9)], &|_| true, Destination::Memory).unwrap();
+    let segment =
+        merge(&[Layer::from_buffer(&first, 9)], &|_| true, SegmentDestination::Memory).unwrap();
     let layers = [Layer::from_segment(&segment, 0), Layer::from_buffer(&second, 512)];
     for is_current in [|_| true, |it| it % 7 != 0, |it| it < 256, |it| it == 899] {
-        let merged = merge(&layers, &is_current, Destination::Memory).unwrap();
+        let merged = merge(&layers, &is_current, SegmentDestination::Memory).unwrap();
         let wanted = buffer((0..900).filter(|it| is_current(*it)));
         let [found, wanted] =
             [Layer::from_segment(&merged, 3), Layer::from_buffer(&wanted, 3)].map(content);
@@ -91,8 +96,11 @@ fn a_merge_has_exactly_the_current_documents() {
 fn every_changed_byte_and_every_truncation_is_detected() {
     let directory = tempfile::tempdir().unwrap();
     let folder = SegmentDirectory::new(Arc::new(OsDisk::new()), directory.path().to_owned());
-    let written =
-        merge(&[Layer::from_buffer(&buffer(0..3), 0)], &|_| true, Destination::Folder(&folder));
+    let written = merge(
+        &[Layer::from_buffer(&buffer(0..3), 0)],
+        &|_| true,
+        SegmentDestination::Folder(&folder),
+    );
     let name = written.unwrap().name().unwrap();
     let read = || content(Layer::from_segment(&Segment::open(&folder, name)?, 0));
     for file in fs::read_dir(directory.path()).unwrap() {
@@ -118,7 +126,7 @@ fn every_changed_byte_and_every_truncation_is_detected() {
 fn a_file_that_is_truncated_while_in_use_is_corrupt_and_is_removed_afterwards() {
     let directory = tempfile::tempdir().unwrap();
     let folder = SegmentDirectory::new(Arc::new(OsDisk::new()), directory.path().to_owned());
-    let to = Destination::Folder(&folder);
+    let to = SegmentDestination::Folder(&folder);
     let segment = merge(&[Layer::from_buffer(&buffer(0..3), 0)], &|_| true, to).unwrap();
     let files = || fs::read_dir(directory.path()).unwrap().map(|it| it.unwrap().path());
     fs::write(files().next().unwrap(), b"").unwrap();
@@ -126,9 +134,9 @@ fn a_file_that_is_truncated_while_in_use_is_corrupt_and_is_removed_afterwards() 
 
     let merged = merge(&[Layer::from_segment(&segment, 0)], &|_| true, to);
     assert!(matches!(merged, Err(PostingsError::Corrupt { .. })));
-    folder.remove_unused();
+    folder.remove_unused_segments();
     assert_eq!(files().count(), 5);
     drop(segment);
-    folder.remove_unused();
+    folder.remove_unused_segments();
     assert_eq!(files().count(), 1);
 }

@@ -38,7 +38,7 @@ pub trait SearchBudget {
     }
 }
 
-pub trait Host: SearchBudget {
+pub trait SearchHost: SearchBudget {
     /// Reads the content of a key as of the snapshot that the index reflects.
     fn read(&self, key: &[u8], wanted: FieldSelection<'_>) -> Result<Option<KeyContent>>;
 
@@ -52,7 +52,7 @@ pub trait Host: SearchBudget {
 
 /// Performs a stable sort that is aborted if the budget in `memory` runs out. `weight` is the
 /// average number of work units per comparison.
-pub fn sort<T>(
+pub fn sort_within_budget<T>(
     items: &mut [T],
     weight: usize,
     memory: &dyn SearchBudget,
@@ -63,15 +63,15 @@ pub fn sort<T>(
         // Sort the halves separately. The standard library's sort then merges them in a single
         // pass.
         let (first, second) = items.split_at_mut(items.len() / 2);
-        sort(first, weight, memory, compare)?;
-        sort(second, weight, memory, compare)?;
+        sort_within_budget(first, weight, memory, compare)?;
+        sort_within_budget(second, weight, memory, compare)?;
     }
     memory.spend(units)?;
     items.sort_by(compare);
     Ok(())
 }
 
-/// Returns the `weight` argument for [`sort`], given the number of bytes that a comparison reads
+/// Returns the `weight` argument for [`sort_within_budget`], given the number of bytes that a comparison reads
 /// from each item.
 pub fn comparison_weight(bytes: impl ExactSizeIterator<Item = usize>) -> usize {
     let count = bytes.len().max(1);

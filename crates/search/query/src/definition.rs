@@ -20,7 +20,7 @@ const LONGEST_NAME: usize = 1024;
 const MAX_BYTES: usize = 64 << 10;
 
 #[derive(Clone)]
-pub struct Definition {
+pub struct IndexDefinition {
     pub name: Vec<u8>,
     pub aliases: BTreeSet<Vec<u8>>,
     /// The arguments of `FT.CREATE` after the name.
@@ -30,20 +30,20 @@ pub struct Definition {
     pub id: u128,
 }
 
-impl fmt::Debug for Definition {
+impl fmt::Debug for IndexDefinition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Definition({})", self.name.escape_ascii())
     }
 }
 
-impl Definition {
+impl IndexDefinition {
     /// Creates a definition from an index name and the remaining arguments of `FT.CREATE`.
     ///
     /// # Errors
     /// Fails if the arguments are not a valid schema, or the name is too long.
-    pub fn new(name: &[u8], words: OwnedRequest) -> Result<Definition, SearchError> {
-        Definition::check_name(name)?;
-        Definition::check_length(words.args())?;
+    pub fn new(name: &[u8], words: OwnedRequest) -> Result<IndexDefinition, SearchError> {
+        IndexDefinition::check_name(name)?;
+        IndexDefinition::check_length(words.args())?;
         let parse = || {
             let schema = Arc::new(Schema::parse(words.args())?);
             // Create each vector index once as a test. A panic is caught here, but not later when
@@ -57,7 +57,7 @@ impl Definition {
         };
         let schema = contain_panic("schema", parse).map_err(|_| SearchError::Panicked)??;
         let id = hash([name].into_iter().chain(words.args().iter()));
-        Ok(Definition { name: name.to_vec(), aliases: BTreeSet::new(), words, schema, id })
+        Ok(IndexDefinition { name: name.to_vec(), aliases: BTreeSet::new(), words, schema, id })
     }
 
     /// Validates the length of an index name or alias.
@@ -95,11 +95,14 @@ impl Definition {
     /// Creates a definition from a stored catalog entry.
     ///
     /// # Errors
-    /// Fails for the same reasons as [`new`](Definition::new), or if an alias is too long.
-    pub fn from_entry(entry: &IndexEntry) -> Result<Definition, SearchError> {
-        entry.aliases.iter().try_for_each(|alias| Definition::check_name(alias))?;
+    /// Fails for the same reasons as [`new`](IndexDefinition::new), or if an alias is too long.
+    pub fn from_entry(entry: &IndexEntry) -> Result<IndexDefinition, SearchError> {
+        entry.aliases.iter().try_for_each(|alias| IndexDefinition::check_name(alias))?;
         let words = OwnedRequest::from_arguments(entry.words.iter().map(Vec::as_slice));
-        Ok(Definition { aliases: entry.aliases.clone(), ..Definition::new(&entry.name, words)? })
+        Ok(IndexDefinition {
+            aliases: entry.aliases.clone(),
+            ..IndexDefinition::new(&entry.name, words)?
+        })
     }
 }
 

@@ -102,7 +102,7 @@ pub struct ContentReader<'m> {
 }
 
 impl KeyContent {
-    pub fn source(&self) -> DocumentType {
+    pub fn document_type(&self) -> DocumentType {
         if matches!(self, KeyContent::Hash(_)) { DocumentType::Hash } else { DocumentType::Json }
     }
 }
@@ -130,7 +130,7 @@ impl<'m> ContentReader<'m> {
         };
         let root = self.parsed.get_or_init(|| {
             if text.len() > SHORT_DOCUMENT {
-                let size = aryavarth_jsonpath::parsed_size(text);
+                let size = aryavarth_jsonpath::estimate_parsed_size(text);
                 check_length(size, LARGEST_TREE).and_then(|()| self.reserve(size))?;
             }
             aryavarth_jsonpath::parse(text).map_err(|error| error.to_string())
@@ -140,9 +140,9 @@ impl<'m> ContentReader<'m> {
                 BudgetRequest::Time => self.memory.spend(CHECK_INTERVAL).is_ok(),
                 BudgetRequest::Memory(bytes) => self.memory.reserve(bytes).is_ok(),
             };
-            let mut budget = WorkBudget::new(&mut grant).with_steps_left(self.steps.get());
+            let mut budget = WorkBudget::new(&mut grant).with_remaining_steps(self.steps.get());
             let found = path.select_with_budget(root, &mut budget);
-            let left = budget.steps_left();
+            let left = budget.remaining_steps();
             // Charge the steps to the search budget. One short JSON path never triggers a timeout
             // check on its own, but a request can contain many of them.
             self.memory.spend(self.steps.replace(left).saturating_sub(left) / 16)?;
@@ -167,7 +167,7 @@ impl<'m> ContentReader<'m> {
 
     /// Returns the selected value in the form sent to clients, or `None` if the document has no
     /// such value.
-    pub fn value(&self, selector: &Selector, form: JsonReplyFormat) -> Option<Value> {
+    pub fn read_value(&self, selector: &Selector, form: JsonReplyFormat) -> Option<Value> {
         if let (KeyContent::Json(text), b"$") = (&self.content, &*selector.text) {
             let list = || [b"[", &**text, b"]"].concat();
             return Some(Value::Text(if form == JsonReplyFormat::All {
@@ -186,7 +186,7 @@ impl<'m> ContentReader<'m> {
             return Some(value_of(first));
         }
         let item = first.as_array().and_then(|items| items.first()).unwrap_or(first);
-        Some(Value::Json((value_of(item).operand().clone(), self.list(&matches)?.into()).into()))
+        Some(Value::Json((value_of(item).as_operand().clone(), self.list(&matches)?.into()).into()))
     }
 
     /// Returns the raw values of a text, tag, numeric or geo field, or `None` if the document lacks
@@ -222,7 +222,7 @@ impl<'m> ContentReader<'m> {
     }
 
     /// Returns the vectors of a vector field, or `None` if the document lacks the field.
-    pub fn vectors(
+    pub fn read_vectors(
         &self,
         selector: &Selector,
         field: &VectorField,
@@ -238,14 +238,14 @@ impl<'m> ContentReader<'m> {
             let items =
                 found.as_array().map(|items| items.iter().map(|it| Some(it.as_f64()? as f32)));
             let numbers = items.and_then(Iterator::collect);
-            field.check(numbers.ok_or("Invalid JSON type for a VECTOR field")?)
+            field.validate_vector(numbers.ok_or("Invalid JSON type for a VECTOR field")?)
         };
         let vectors = matches.iter().filter(|found| !found.is_null()).map(vector);
         (!matches.is_empty()).then(|| vectors.collect()).transpose()
     }
 
     fn text(&self, selector: Option<&Selector>) -> Option<Vec<u8>> {
-        Some(self.value(selector?, JsonReplyFormat::First)?.text()?.into_owned())
+        Some(self.read_value(selector?, JsonReplyFormat::First)?.to_text()?.into_owned())
     }
 }
 
@@ -329,15 +329,16 @@ impl Document {
         if let Some((_, filter)) = &schema.filter {
             let mut row = Row::default();
             let mut length = Length { bytes: 0, memory };
-            for name in BTreeSet::from_iter(filter.properties()) {
-                let value =
-                    schema.selector(name).and_then(|it| opened.value(&it, JsonReplyFormat::First));
+            for name in BTreeSet::from_iter(filter.referenced_properties()) {
+                let value = schema
+                    .resolve_selector(name)
+                    .and_then(|it| opened.read_value(&it, JsonReplyFormat::First));
                 length.add(value.as_ref().map_or(0, Value::memory_usage))?;
                 row.fields.push((name.to_vec(), value.unwrap_or_default()));
             }
             row.set(b"__key", Value::Text(key.to_vec()));
-            filter.check_input(&row, memory)?;
-            if !filter.evaluate(&row, memory).is_ok_and(|value| value.is_true()) {
+            filter.check_input_size(&row, memory)?;
+            if !filter.evaluate(&row, memory).is_ok_and(|value| value.is_truthy()) {
                 return opened.failure.get().cloned().map_or(Ok(None), Err);
             }
         }
@@ -351,8 +352,11 @@ impl Document {
         let is_inexact = |&number: &FieldNumber| {
             let field = &schema.fields[number];
             let sort_key = &fields[number].1;
-            field.is_sorted_by_text()
-                && match opened.value(&field.selector, JsonReplyFormat::All).unwrap_or_default() {
+            field.has_text_sort_key()
+                && match opened
+                    .read_value(&field.selector, JsonReplyFormat::All)
+                    .unwrap_or_default()
+                {
                     Value::Text(text) => Some(text) != *sort_key,
                     other => other != Value::Null,
                 }
@@ -374,7 +378,7 @@ fn extract(
     length: &mut Length<'_>,
 ) -> Extracted<(FieldValues, Option<Vec<u8>>)> {
     if let FieldKind::Vector(vector) = &field.kind {
-        let vectors = opened.vectors(&field.selector, vector)?;
+        let vectors = opened.read_vectors(&field.selector, vector)?;
         length.add(vectors.iter().flatten().map(|it| size_of_val(&**it)).sum())?;
         return Ok((vectors.map_or(FieldValues::Missing, FieldValues::Vectors), None));
     }
@@ -382,7 +386,7 @@ fn extract(
         return Ok((FieldValues::Missing, None));
     };
 
-    let sort_key = scalars.first().filter(|_| field.is_sorted_by_text()).cloned().map(|text| {
+    let sort_key = scalars.first().filter(|_| field.has_text_sort_key()).cloned().map(|text| {
         let keeps_case = schema.source == DocumentType::Json
             || field.has_flag(Flag::Unnormalized)
             || field.has_flag(Flag::CaseSensitive);
@@ -423,7 +427,7 @@ fn words(
     text: &[u8],
 ) -> impl Iterator<Item = Vec<u8>> {
     let empty = (text.is_empty() && field.has_flag(Flag::IndexEmpty)).then(Vec::new);
-    text::words(text, language).filter(|word| !schema.stop_words.contains(word)).chain(empty)
+    text::tokenize(text, language).filter(|word| !schema.stop_words.contains(word)).chain(empty)
 }
 
 fn number(text: &[u8]) -> Extracted<f64> {

@@ -47,7 +47,7 @@ impl SearchError {
     }
 }
 
-pub fn invalid(text: impl Into<String>) -> SearchError {
+pub fn invalid_request(text: impl Into<String>) -> SearchError {
     SearchError::Invalid(text.into())
 }
 

@@ -31,17 +31,17 @@ pub mod term_list;
 pub mod text;
 mod words;
 
-pub use self::budget::{CHECK_INTERVAL, FieldSelection, Host, SearchBudget};
-pub use self::definition::Definition;
+pub use self::budget::{CHECK_INTERVAL, FieldSelection, SearchBudget, SearchHost};
+pub use self::definition::IndexDefinition;
 pub use self::document::{KeyContent, StoredDocument};
 pub use self::error::{Result, SearchError};
-pub use self::reply::{write_field_list, write_rows, write_search, write_timed_out};
+pub use self::reply::{write_field_list, write_rows, write_search_results, write_timeout_reply};
 pub use self::request::{
-    CursorOptions, Defaults, ParsedSearch, ResultOptions, SearchKind, SlotCoverage,
+    CursorOptions, ParsedSearch, ResultOptions, SearchDefaults, SearchKind, SlotCoverage,
     TermExpansionLimits,
 };
-pub use self::row::{Rank, Row, SearchResults, Value};
-pub use self::schema::{DocumentType, Schema, separator_before};
+pub use self::row::{RankingKey, Row, SearchResults, Value};
+pub use self::schema::{DocumentType, Schema, field_separator_arguments};
 
 /// Maximum number of open cursors per user and index.
 pub const MAX_CURSORS: usize = 128;

@@ -6,7 +6,7 @@ use crate::error::SearchError;
 use crate::request::{ParsedSearch, ResultOptions};
 use crate::row::{Row, SearchResults, Value, format_number};
 
-pub fn write_search(listing: &ResultOptions, found: &SearchResults, reply: &mut Reply<'_>) {
+pub fn write_search_results(listing: &ResultOptions, found: &SearchResults, reply: &mut Reply<'_>) {
     let ResultOptions { shows_content, shows_scores, shows_payloads, shows_sort_keys, .. } =
         *listing;
     let shown = [shows_content, shows_scores, shows_payloads, shows_sort_keys];
@@ -20,9 +20,9 @@ pub fn write_search(listing: &ResultOptions, found: &SearchResults, reply: &mut 
             write_value(&row.payload, named(reply, "payload"));
         }
         if shows_sort_keys {
-            let key = match row.rank.sort_key.operand() {
+            let key = match row.rank.sort_key.as_operand() {
                 Value::Number(number) => Some(format!("#{number}").into_bytes()),
-                other => other.text().map(|text| [b"$", &*text].concat()),
+                other => other.to_text().map(|text| [b"$", &*text].concat()),
             };
             named(reply, "sortkey").bulk_or_null(key.as_deref());
         }
@@ -38,9 +38,9 @@ pub fn write_rows(total: u64, rows: &[Row], reply: &mut Reply<'_>) {
 }
 
 /// Writes the empty reply for a request that timed out. Only RESP3 can include the timeout warning.
-pub fn write_timed_out(request: &ParsedSearch, reply: &mut Reply<'_>) {
+pub fn write_timeout_reply(request: &ParsedSearch, reply: &mut Reply<'_>) {
     if request.cursor().is_some() {
-        reply.array(2);
+        reply.array_header(2);
     }
     write_results(0, &[], Some(SearchError::Timeout), 1, reply, write_content);
     if request.cursor().is_some() {
@@ -58,30 +58,30 @@ fn write_results(
     write: impl Fn(&Row, &mut Reply<'_>),
 ) {
     if reply.protocol() == Protocol::Two {
-        reply.array(1 + parts * rows.len());
+        reply.array_header(1 + parts * rows.len());
         reply.integer(total as i64);
         return rows.iter().for_each(|row| write(row, reply));
     }
-    reply.map(5);
-    named(reply, "attributes").array(0);
+    reply.map_header(5);
+    named(reply, "attributes").array_header(0);
     named(reply, "total_results").integer(total as i64);
-    named(reply, "format").simple("STRING");
-    named(reply, "results").array(rows.len());
+    named(reply, "format").simple_string("STRING");
+    named(reply, "results").array_header(rows.len());
     for row in rows {
-        reply.map(parts + 1);
+        reply.map_header(parts + 1);
         write(row, reply);
-        named(reply, "values").array(0);
+        named(reply, "values").array_header(0);
     }
-    named(reply, "warning").array(warning.iter().len());
+    named(reply, "warning").array_header(warning.iter().len());
     if let Some(warning) = warning {
-        reply.simple(&warning.to_string());
+        reply.simple_string(&warning.to_string());
     }
 }
 
 /// Writes the map key for the next value in RESP3. Does nothing in RESP2.
 fn named<'r, 'b>(reply: &'r mut Reply<'b>, name: &str) -> &'r mut Reply<'b> {
     if reply.protocol() == Protocol::Three {
-        reply.simple(name);
+        reply.simple_string(name);
     }
     reply
 }
@@ -92,12 +92,12 @@ fn write_content(row: &Row, reply: &mut Reply<'_>) {
 
 /// Writes a row's field names and values as one flat array, even in RESP3.
 pub fn write_field_list(row: &Row, reply: &mut Reply<'_>) {
-    reply.array(2 * row.fields.len());
+    reply.array_header(2 * row.fields.len());
     write_pairs(row, reply);
 }
 
 fn write_fields(row: &Row, reply: &mut Reply<'_>) {
-    reply.map(row.fields.len());
+    reply.map_header(row.fields.len());
     write_pairs(row, reply);
 }
 
@@ -115,7 +115,7 @@ fn write_value(value: &Value, reply: &mut Reply<'_>) {
         Value::Text(text) => reply.bulk(text),
         Value::Json(json) => reply.bulk(&json.1),
         Value::List(items) => {
-            reply.array(items.len());
+            reply.array_header(items.len());
             items.iter().for_each(|item| write_value(item, reply));
         }
     }

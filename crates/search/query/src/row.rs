@@ -29,14 +29,14 @@ pub enum Value {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Row {
     pub key: Vec<u8>,
-    pub rank: Rank,
+    pub rank: RankingKey,
     pub payload: Value,
     pub fields: Vec<(Vec<u8>, Value)>,
 }
 
 /// The values that determine a document's position in the results.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Rank {
+pub struct RankingKey {
     pub score: f64,
     /// The distance from the query vector in a `KNN` search, and 0 otherwise.
     pub distance: f64,
@@ -65,7 +65,7 @@ impl Direction {
 
     /// Compares two sort keys in this direction. Null values sort last in either direction.
     pub fn compare(self, one: &Value, other: &Value) -> Ordering {
-        let is_present = |value: &&Value| !matches!(value.operand(), Value::Null);
+        let is_present = |value: &&Value| !matches!(value.as_operand(), Value::Null);
         self.compare_optional(Some(one).filter(is_present), Some(other).filter(is_present))
     }
 
@@ -82,35 +82,35 @@ impl Direction {
 impl Value {
     /// Returns the value to use in comparisons and arithmetic, which for a JSON value is its
     /// scalar.
-    pub(crate) fn operand(&self) -> &Value {
+    pub(crate) fn as_operand(&self) -> &Value {
         if let Value::Json(json) = self { &json.0 } else { self }
     }
 
-    pub(crate) fn number(&self) -> Option<f64> {
+    pub(crate) fn to_number(&self) -> Option<f64> {
         match self {
             Value::Number(number) => Some(*number),
             Value::Text(text) => parse_number(text),
-            Value::Json(json) => json.0.number(),
+            Value::Json(json) => json.0.to_number(),
             Value::Null | Value::List(_) => None,
         }
     }
 
-    pub(crate) fn text(&self) -> Option<Cow<'_, [u8]>> {
+    pub(crate) fn to_text(&self) -> Option<Cow<'_, [u8]>> {
         match self {
             Value::Number(number) => Some(format_number(*number).into_bytes().into()),
             Value::Text(text) => Some(text.into()),
-            Value::Json(json) => json.0.text(),
+            Value::Json(json) => json.0.to_text(),
             Value::Null | Value::List(_) => None,
         }
     }
 
-    pub(crate) fn is_true(&self) -> bool {
+    pub(crate) fn is_truthy(&self) -> bool {
         match self {
             Value::Null => false,
             Value::Number(number) => *number != 0.0,
             Value::Text(text) => !text.is_empty(),
             Value::List(items) => !items.is_empty(),
-            Value::Json(json) => json.0.is_true(),
+            Value::Json(json) => json.0.is_truthy(),
         }
     }
 
@@ -122,7 +122,7 @@ impl Value {
             Value::Text(_) => 2,
             Value::List(_) | Value::Json(_) => 3,
         };
-        match (self.operand(), other.operand()) {
+        match (self.as_operand(), other.as_operand()) {
             (Value::Number(one), Value::Number(other)) => (one + 0.0).total_cmp(&(other + 0.0)),
             (Value::Text(one), Value::Text(other)) => one.cmp(other),
             (Value::List(one), Value::List(other)) => {
@@ -149,13 +149,13 @@ impl Value {
             Value::Number(number) => reply.integer(number.to_bits() as i64),
             Value::Text(text) => reply.bulk(text),
             Value::Json(json) => {
-                reply.array(3);
-                reply.simple("json");
+                reply.array_header(3);
+                reply.simple_string("json");
                 json.0.encode(reply);
                 reply.bulk(&json.1);
             }
             Value::List(items) => {
-                reply.array(items.len());
+                reply.array_header(items.len());
                 items.iter().for_each(|item| item.encode(reply));
             }
         }
@@ -203,7 +203,7 @@ pub fn lookup_cost(names: usize, name: &[u8]) -> usize {
 impl Row {
     /// Returns a field like [`get`](Row::get), and charges the cost of finding and reading it to
     /// `memory`.
-    pub(crate) fn read(&self, name: &[u8], memory: &dyn SearchBudget) -> Result<&Value> {
+    pub(crate) fn get_with_budget(&self, name: &[u8], memory: &dyn SearchBudget) -> Result<&Value> {
         let value = self.get(name);
         let units =
             1 + lookup_cost(self.fields.len(), name) + value.memory_usage() / BYTES_PER_WORK_UNIT;
@@ -238,9 +238,9 @@ impl Row {
         let mut words = words.into_iter();
         let aryavarth_resp::Value::Integer(order) = words.next()? else { return None };
         let mut values = words.map(Value::decode);
-        let score = values.next()?.number()?;
-        let distance = values.next()?.number()?;
-        let rank = Rank { score, distance, order: order as u64, sort_key: values.next()? };
+        let score = values.next()?.to_number()?;
+        let distance = values.next()?.to_number()?;
+        let rank = RankingKey { score, distance, order: order as u64, sort_key: values.next()? };
         let (payload, Value::Text(key)) = (values.next()?, values.next()?) else { return None };
         let mut fields = Vec::new();
         while let Some(Value::Text(name)) = values.next() {
@@ -254,10 +254,10 @@ impl SearchResults {
     /// Encodes partial results for the node that merges them. Floating-point numbers are
     /// transferred without loss.
     pub fn encode(&self, reply: &mut Reply<'_>) {
-        reply.array(1 + self.rows.len());
+        reply.array_header(1 + self.rows.len());
         reply.integer(self.total as i64);
         for Row { key, rank, payload, fields } in &self.rows {
-            reply.array(6 + 2 * fields.len());
+            reply.array_header(6 + 2 * fields.len());
             reply.integer(rank.order as i64);
             Value::Number(rank.score).encode(reply);
             Value::Number(rank.distance).encode(reply);

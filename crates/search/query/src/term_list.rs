@@ -1,7 +1,7 @@
 //! A list of words or tags, stored compactly in a single buffer.
 
 use crate::budget::SearchBudget;
-use crate::error::{Result, invalid};
+use crate::error::{Result, invalid_request};
 
 /// Maximum length of a word or tag in bytes, which bounds the cost of matching a pattern against
 /// it.
@@ -23,7 +23,7 @@ impl TermList {
         let mut list = TermList::default();
         for term in terms {
             if term.len() > LONGEST_TERM {
-                return Err(invalid(format!("a value has more than {LONGEST_TERM} bytes")));
+                return Err(invalid_request(format!("a value has more than {LONGEST_TERM} bytes")));
             }
             memory.reserve(term.len())?;
             list.bytes.extend_from_slice(&term);

@@ -2,14 +2,14 @@
 
 use frostem::{Algorithm, Stemmer};
 
-use crate::error::{Result, SearchError, invalid, sanitize_for_error};
+use crate::error::{Result, SearchError, invalid_request, sanitize_for_error};
 
 /// Redis's default stop words, which are not indexed.
 pub(crate) const STOP_WORDS: &str = "a an and are as at be but by for if in into is it no not of on \
     or such that the their then there these they this to was will with";
 
 /// Minimum length that a word in a document must have to be stemmed.
-pub const SHORTEST_STEMMED: usize = 4;
+pub const MIN_STEMMED_WORD_LENGTH: usize = 4;
 
 const LANGUAGES: &[(&str, Algorithm)] = &[
     ("english", Algorithm::English),
@@ -50,7 +50,7 @@ impl Language {
             None if MISSING_LANGUAGES.split(' ').any(is_named) => {
                 Err(SearchError::Unsupported(format!("the language {}", sanitize_for_error(name))))
             }
-            None => Err(invalid("No such language")),
+            None => Err(invalid_request("No such language")),
         }
     }
 
@@ -59,7 +59,7 @@ impl Language {
     }
 
     /// Returns the language's numeric id, which is below 32 and is stored in index files.
-    pub fn number(self) -> u8 {
+    pub fn id(self) -> u8 {
         self.0
     }
 
@@ -72,7 +72,7 @@ impl Language {
     }
 
     /// Returns whether a query word contains characters that this language indexes individually.
-    pub fn splits_into_ideographs(self, word: &[u8]) -> bool {
+    pub fn contains_ideographs(self, word: &[u8]) -> bool {
         self.lacks_spaces() && (0..word.len()).any(|at| leading_chinese_char(&word[at..]).is_some())
     }
 
@@ -108,7 +108,7 @@ pub(crate) fn read_escaped(text: &[u8], is_part: impl Fn(u8) -> bool) -> (Vec<u8
 }
 
 /// Splits text into lowercase words. A backslash makes the next character part of the current word.
-pub(crate) fn words(text: &[u8], language: Language) -> impl Iterator<Item = Vec<u8>> {
+pub(crate) fn tokenize(text: &[u8], language: Language) -> impl Iterator<Item = Vec<u8>> {
     let mut bytes = text.iter();
     let lacks_spaces = language.lacks_spaces();
     std::iter::from_fn(move || {
@@ -167,7 +167,7 @@ mod tests {
     #[test]
     fn punctuation_separates_words_unless_it_is_escaped() {
         let text = "Über-all,\nsnake_case a\\-B 3.14 \\";
-        let found: Vec<_> = words(text.as_bytes(), Language::default()).collect();
+        let found: Vec<_> = tokenize(text.as_bytes(), Language::default()).collect();
         assert_eq!(found, ["über", "all", "snake_case", "a-b", "3", "14"].map(str::as_bytes));
     }
 
@@ -210,7 +210,7 @@ mod tests {
     #[test]
     fn each_chinese_character_is_a_word() {
         let chinese = Language::parse(b"chinese").unwrap();
-        let found: Vec<_> = words("“用Rust编程”，café。".as_bytes(), chinese).collect();
+        let found: Vec<_> = tokenize("“用Rust编程”，café。".as_bytes(), chinese).collect();
         assert_eq!(found, ["用", "rust", "编", "程", "café"].map(str::as_bytes));
     }
 }

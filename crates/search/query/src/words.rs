@@ -4,7 +4,7 @@ use std::str::FromStr;
 
 use aryavarth_resp::Args;
 
-use crate::error::{Result, SearchError, invalid, sanitize_for_error};
+use crate::error::{Result, SearchError, invalid_request, sanitize_for_error};
 
 #[derive(Clone, Copy)]
 pub(crate) struct ArgumentReader<'a>(pub Args<'a>);
@@ -32,20 +32,22 @@ impl<'a> ArgumentReader<'a> {
 
     /// Consumes the value of `option`, failing if no argument is left.
     pub fn next_value(&mut self, option: &str) -> Result<&'a [u8]> {
-        self.next().ok_or_else(|| bad_arguments(option, "Expected an argument, but none provided"))
+        self.next()
+            .ok_or_else(|| bad_arguments_error(option, "Expected an argument, but none provided"))
     }
 
     pub fn next_number<T: FromStr>(&mut self, option: &str) -> Result<T> {
         let word = self.next_value(option)?;
-        parse(word)
-            .ok_or_else(|| bad_arguments(option, "Could not convert argument to expected type"))
+        parse(word).ok_or_else(|| {
+            bad_arguments_error(option, "Could not convert argument to expected type")
+        })
     }
 
     /// Consumes a count followed by that many arguments, and returns a reader over them.
     pub fn next_counted_list(&mut self, option: &str) -> Result<ArgumentReader<'a>> {
         let count: usize = self.next_number(option)?;
         if count > self.0.len() {
-            return Err(bad_arguments(option, "Expected an argument, but none provided"));
+            return Err(bad_arguments_error(option, "Expected an argument, but none provided"));
         }
         let (list, rest) = self.0.split_at(count);
         self.0 = rest;
@@ -53,8 +55,8 @@ impl<'a> ArgumentReader<'a> {
     }
 }
 
-pub(crate) fn bad_arguments(option: &str, why: &str) -> SearchError {
-    invalid(format!("Bad arguments for {option}: {why}"))
+pub(crate) fn bad_arguments_error(option: &str, why: &str) -> SearchError {
+    invalid_request(format!("Bad arguments for {option}: {why}"))
 }
 
 pub(crate) fn parse<T: FromStr>(word: &[u8]) -> Option<T> {

@@ -5,7 +5,7 @@ use aryavarth_query::Value;
 use aryavarth_query::schema::{Field, FieldKind, FieldNumber};
 
 /// The column that holds each document's encoded [`DocumentMetadata`].
-pub const ENTRIES: usize = 0;
+pub const METADATA_COLUMN: usize = 0;
 pub const KEYS: usize = 1;
 /// The column for words and tags that are too long to store in the term dictionary. Each is stored
 /// as its hash, its length as a `u32`, and its text.
@@ -38,7 +38,7 @@ pub fn decode_numbers(bytes: &[u8]) -> impl Iterator<Item = f64> {
 }
 
 /// Iterates over the `(hash, text)` pairs in a value of the [`LONG_TERMS`] column.
-pub fn long_terms(mut rest: &[u8]) -> impl Iterator<Item = (&[u8; 16], &[u8])> {
+pub fn decode_long_terms(mut rest: &[u8]) -> impl Iterator<Item = (&[u8; 16], &[u8])> {
     std::iter::from_fn(move || {
         let (hash, behind) = rest.split_first_chunk()?;
         let (length, behind) = behind.split_first_chunk()?;

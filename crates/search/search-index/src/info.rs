@@ -11,9 +11,9 @@ use crate::terms::TermKind;
 
 type Pairs = Vec<(&'static str, Value)>;
 
-pub struct Info(Value);
+pub struct IndexInfo(Value);
 
-impl Info {
+impl IndexInfo {
     /// Builds the reply for `index`. In a cluster, `counts` covers all shards, whereas the sizes
     /// describe only the local index.
     pub fn for_index(
@@ -21,8 +21,8 @@ impl Info {
         index: &Index,
         counts: DocumentCounts,
         protocol: Protocol,
-    ) -> Info {
-        Info(map(describe(name, (index, counts), 1.0, protocol)))
+    ) -> IndexInfo {
+        IndexInfo(map(describe(name, (index, counts), 1.0, protocol)))
     }
 
     /// Builds the reply for an index that is empty because it ran out of memory. `why` is reported
@@ -32,10 +32,10 @@ impl Info {
         schema: &Arc<Schema>,
         why: &str,
         protocol: Protocol,
-    ) -> Info {
+    ) -> IndexInfo {
         let mut index = Index::new(Arc::clone(schema), &SavedGraphs::new());
         index.record_failure(b"N/A", why);
-        Info(map(describe(name, (&index, DocumentCounts::default()), 0.0, protocol)))
+        IndexInfo(map(describe(name, (&index, DocumentCounts::default()), 0.0, protocol)))
     }
 
     pub fn write(&self, reply: &mut Reply<'_>) {
@@ -55,7 +55,8 @@ fn describe(
     let summary = index.summary();
     let count = |number: usize| Value::Integer(number as i64);
     let megabytes = |bytes: usize| Value::Double(bytes as f64 / f64::from(1 << 20));
-    let vector_bytes: usize = index.vectors().map(|(_, vectors)| vectors.memory_usage()).sum();
+    let vector_bytes: usize =
+        index.vector_indexes().map(|(_, vectors)| vectors.memory_usage()).sum();
     let other_bytes =
         index.file_bytes() + index.memory_usage() - vector_bytes - index.bitmap_memory();
     let average = summary.records as f64 / index.document_count().max(1) as f64;
@@ -93,7 +94,7 @@ fn describe(
         ("percent_indexed", Value::Double(indexed)),
         (
             "unlinked_vectors",
-            count(index.vectors().map(|(_, vectors)| vectors.unlinked_count()).sum()),
+            count(index.vector_indexes().map(|(_, vectors)| vectors.unlinked_vector_count()).sum()),
         ),
         ("gc_stats", map(vec![("bytes_collected", Value::Double(0.0))])),
         ("cursor_stats", map(vec![("index_capacity", count(aryavarth_query::MAX_CURSORS))])),
@@ -115,8 +116,8 @@ pub(crate) fn term_count(index: &Index) -> usize {
     let kind = TermKind::Word as u8;
     index
         .layers()
-        .oldest_first()
-        .flat_map(|layer| layer.count_between(&[kind], &[kind + 1], usize::MAX))
+        .iter_oldest_first()
+        .flat_map(|layer| layer.count_terms_in_range(&[kind], &[kind + 1], usize::MAX))
         .sum()
 }
 
@@ -187,16 +188,16 @@ fn map(pairs: Pairs) -> Value {
 
 fn write(value: &Value, reply: &mut Reply<'_>) {
     match value {
-        Value::Simple(text) => reply.simple(text),
+        Value::Simple(text) => reply.simple_string(text),
         Value::Bulk(bytes) => reply.bulk(bytes),
         Value::Integer(number) => reply.integer(*number),
         Value::Double(number) => reply.double(*number),
         Value::Array(items) => {
-            reply.array(items.len());
+            reply.array_header(items.len());
             items.iter().for_each(|item| write(item, reply));
         }
         Value::Map(pairs) => {
-            reply.map(pairs.len());
+            reply.map_header(pairs.len());
             pairs.iter().flat_map(|(name, value)| [name, value]).for_each(|it| write(it, reply));
         }
         _ => reply.null(),

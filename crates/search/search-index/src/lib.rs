@@ -35,7 +35,7 @@ pub use self::error::{IndexError, Result};
 pub use self::index::{
     DocumentCounts, Index, IndexingOutcome, MergeMode, PlannedMerge, SavedGraphs, SavedIndex,
 };
-pub use self::info::Info;
+pub use self::info::IndexInfo;
 
 /// The index format version. Increment it whenever the same document would produce different terms,
 /// columns or vector codes, so that saved indexes are rebuilt.

@@ -4,16 +4,16 @@
 use std::ops::RangeBounds;
 
 use aryavarth_query::document::{Document, FieldValues};
-use aryavarth_query::query::{Node, Pattern, Proximity, Similarity};
+use aryavarth_query::query::{Node, Pattern, ProximityConstraint, SimilarityQuery};
 use aryavarth_query::schema::{FieldKind, FieldNumber, Flag, Schema};
-use aryavarth_query::text::SHORTEST_STEMMED;
+use aryavarth_query::text::MIN_STEMMED_WORD_LENGTH;
 
-pub struct Model<'m> {
+pub struct ReferenceModel<'m> {
     pub schema: &'m Schema,
     pub document: &'m Document,
 }
 
-impl Model<'_> {
+impl ReferenceModel<'_> {
     pub fn matches(&self, node: &Node) -> bool {
         match node {
             Node::All | Node::Optional(_) => true,
@@ -35,7 +35,7 @@ impl Model<'_> {
         }
     }
 
-    pub fn distance(&self, to: &Similarity) -> Option<f32> {
+    pub fn distance(&self, to: &SimilarityQuery) -> Option<f32> {
         let (FieldKind::Vector(kind), FieldValues::Vectors(all)) =
             (self.schema.fields[to.field].kind, self.values(to.field))
         else {
@@ -67,8 +67,8 @@ impl Model<'_> {
             Node::Term(_, Pattern::Stemmed { word, stem })
                 if !self.schema.fields[field].has_flag(Flag::NoStem) =>
             {
-                let has_stem =
-                    term.len() >= SHORTEST_STEMMED && self.document.language.stem(term) == *stem;
+                let has_stem = term.len() >= MIN_STEMMED_WORD_LENGTH
+                    && self.document.language.stem(term) == *stem;
                 term == word || term == stem || has_stem
             }
             Node::Term(_, pattern) => pattern.matcher()(term),
@@ -98,9 +98,9 @@ impl Model<'_> {
     }
 
     /// Checks the proximity constraint by brute force, trying every combination of word positions.
-    fn are_close(&self, nodes: &[Node], proximity: Proximity) -> bool {
+    fn are_close(&self, nodes: &[Node], proximity: ProximityConstraint) -> bool {
         let words: Vec<&Node> = nodes.iter().flat_map(|node| self.words(node)).collect();
-        if proximity == Proximity::ANY || words.len() < 2 {
+        if proximity == ProximityConstraint::ANY || words.len() < 2 {
             return true;
         }
         let mut all: Vec<Option<(FieldNumber, &[u8])>> = Vec::new();

@@ -15,7 +15,7 @@ use sha2::{Digest, Sha256};
 /// Length of the header that precedes a term's text, in bytes.
 pub const HEADER: usize = 4;
 /// Maximum length in bytes of a text that is stored in a term without truncation.
-pub const LONGEST_TEXT: usize = 240;
+pub const MAX_TERM_TEXT_LENGTH: usize = 240;
 /// The byte that separates a stem from its word. It never occurs in UTF-8.
 pub const STEM_END: u8 = 0xff;
 
@@ -50,30 +50,30 @@ impl TermNamespace {
 
     /// Returns this namespace for the given language. Stemmed fields need this, because a word's
     /// stem depends on its document's language.
-    pub fn in_language(mut self, language: u8) -> TermNamespace {
+    pub fn with_language(mut self, language: u8) -> TermNamespace {
         self.0[3] = language;
         self
     }
 
-    pub fn term(self, text: &[u8]) -> Vec<u8> {
+    pub fn encode_term(self, text: &[u8]) -> Vec<u8> {
         let mut term = Vec::with_capacity(32);
-        self.write(text, &mut term);
+        self.encode_term_into(text, &mut term);
         term
     }
 
-    /// Encodes a term like [`term`](TermNamespace::term), but reuses an existing buffer.
-    pub fn write(self, text: &[u8], term: &mut Vec<u8>) {
+    /// Encodes a term like [`encode_term`](TermNamespace::encode_term), but reuses an existing buffer.
+    pub fn encode_term_into(self, text: &[u8], term: &mut Vec<u8>) {
         term.clear();
         term.extend(self.0);
-        term.extend(&text[..text.len().min(LONGEST_TEXT)]);
-        if text.len() > LONGEST_TEXT {
+        term.extend(&text[..text.len().min(MAX_TERM_TEXT_LENGTH)]);
+        if text.len() > MAX_TERM_TEXT_LENGTH {
             term.extend(hash(text));
         }
     }
 
     /// Returns the prefix shared by all terms whose text starts with `text`.
-    pub fn prefix(self, text: &[u8]) -> Vec<u8> {
-        self.term(&text[..text.len().min(LONGEST_TEXT)])
+    pub fn encode_prefix(self, text: &[u8]) -> Vec<u8> {
+        self.encode_term(&text[..text.len().min(MAX_TERM_TEXT_LENGTH)])
     }
 }
 
@@ -84,7 +84,7 @@ pub fn hash(text: &[u8]) -> [u8; 16] {
 }
 
 /// Returns the word term to which a [`TermKind::Form`] link points.
-pub fn word_of_form(form: &[u8]) -> Vec<u8> {
+pub fn stem_link_target(form: &[u8]) -> Vec<u8> {
     let word = form.rsplit(|byte| *byte == STEM_END).next().unwrap_or_default();
     [&[TermKind::Word as u8], &form[1..HEADER], word].concat()
 }

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use aryavarth::disk::MemoryDisk;
-use aryavarth_postings::{Destination, SegmentDirectory};
+use aryavarth_postings::{SegmentDestination, SegmentDirectory};
 use aryavarth_query::document::{ContentReader, Document};
 use aryavarth_query::*;
 use aryavarth_resp::{OwnedRequest, Protocol, Reply, ReplyDecoder};
 use fastrand::Rng;
 
-use crate::model::Model;
+use crate::model::ReferenceModel;
 use crate::{DocumentCounts, Index, MergeMode, SavedGraphs};
 
 const WORDS: [&str; 12] =
@@ -20,7 +20,7 @@ const TAGS: [&str; 5] = ["red", "Red", "reed", "blue", "light blue"];
 const FIELDS: &str = "t TEXT WEIGHT 2|u TEXT NOSTEM SORTABLE|g TAG INDEXMISSING SORTABLE|n NUMERIC|p GEO|\
     v VECTOR FLAT 6 TYPE FLOAT32 DIM 3 DISTANCE_METRIC L2|\
     w VECTOR HNSW 6 TYPE FLOAT32 DIM 3 DISTANCE_METRIC COSINE";
-const DEFAULTS: Defaults = Defaults::UNLIMITED;
+const DEFAULTS: SearchDefaults = SearchDefaults::UNLIMITED;
 
 #[derive(Default)]
 struct Keys(BTreeMap<Vec<u8>, KeyContent>);
@@ -31,7 +31,7 @@ impl SearchBudget for Keys {
     }
 }
 
-impl Host for Keys {
+impl SearchHost for Keys {
     fn read(&self, key: &[u8], _: FieldSelection<'_>) -> Result<Option<KeyContent>> {
         Ok(self.0.get(key).cloned())
     }
@@ -163,7 +163,7 @@ fn expected(request: &ParsedSearch, keys: &Keys) -> Vec<Vec<u8>> {
         else {
             continue;
         };
-        let model = Model { schema, document };
+        let model = ReferenceModel { schema, document };
         let distance =
             request.query.nearest.as_ref().map_or(Some(0.0), |it| model.distance(&it.to));
         found.extend(distance.filter(|_| model.matches(&request.query.filter)).map(|it| (it, key)));
@@ -185,7 +185,7 @@ fn in_parts(index: &Index, request: &ParsedSearch, keys: &Keys) -> SearchResults
         found.encode(&mut Reply::new(&mut bytes, Protocol::Two));
         SearchResults::decode(ReplyDecoder::default().read(&mut &bytes[..]).unwrap()).unwrap()
     });
-    request.merge(parts.collect(), keys).unwrap()
+    request.merge_results(parts.collect(), keys).unwrap()
 }
 
 /// Checks a random query on `index` against the model and against `plain`, which holds the same
@@ -203,8 +203,8 @@ fn check(random: &mut Rng, [index, plain]: &[Index; 2], keys: &Keys) -> usize {
     assert_eq!((total as usize, &found), (found.len(), &expected(&all, keys)), "{text}");
     assert_eq!(plain.search(&all, SlotCoverage::Whole, keys).unwrap().rows, rows, "{text}");
     assert_eq!(
-        index.tags(b"g", SlotCoverage::Whole, keys).unwrap(),
-        plain.tags(b"g", SlotCoverage::Whole, keys).unwrap()
+        index.distinct_tags(b"g", SlotCoverage::Whole, keys).unwrap(),
+        plain.distinct_tags(b"g", SlotCoverage::Whole, keys).unwrap()
     );
     let page = request(index.schema(), &text, &vector, "SEARCH LIMIT 1 2");
     let page = index.search(&page, SlotCoverage::Whole, keys).unwrap().rows;
@@ -237,10 +237,10 @@ fn restarted(
     let empty = Index::new(Arc::clone(index.schema()), &index.save_graphs());
     let mut index = empty.restore(saved, folder).unwrap();
     while index.load_vectors().unwrap() {}
-    unsaved
-        .iter()
-        .for_each(|key| _ = index.set(key, stored.get(key).cloned(), &Keys::default()).unwrap());
-    index.end_loading();
+    unsaved.iter().for_each(|key| {
+        _ = index.update_document(key, stored.get(key).cloned(), &Keys::default()).unwrap()
+    });
+    index.finish_loading();
     index
 }
 
@@ -251,9 +251,9 @@ fn the_index_answers_as_the_model_does() {
         let mut keys = Keys::default();
         let mut stored = BTreeMap::new();
         let folder = SegmentDirectory::new(Arc::new(MemoryDisk::new()), "/search".into());
-        let to = Destination::Folder(&folder);
+        let to = SegmentDestination::Folder(&folder);
         let mut indexes = [(); 2].map(|()| Index::new(schema(source), &SavedGraphs::new()));
-        indexes.iter_mut().for_each(Index::end_loading);
+        indexes.iter_mut().for_each(Index::finish_loading);
         let mut plan = None;
         let mut hits = 0;
         let mut merges = 0;
@@ -279,7 +279,7 @@ fn the_index_answers_as_the_model_does() {
             keys.0.retain(|key, _| stored.contains_key(key));
             for index in &mut indexes {
                 for key in expired.iter().chain([&key]) {
-                    index.set(key, stored.get(key).cloned(), &keys).unwrap();
+                    index.update_document(key, stored.get(key).cloned(), &keys).unwrap();
                 }
                 index.maintain_graphs();
             }
@@ -301,12 +301,12 @@ fn the_index_answers_as_the_model_does() {
             "too little to show anything: {hits} hits, {merges} merges"
         );
         let [mut index, _] = indexes;
-        keys.0.keys().for_each(|key| _ = index.set(key, None, &keys).unwrap());
+        keys.0.keys().for_each(|key| _ = index.update_document(key, None, &keys).unwrap());
         while let Some(plan) = index.plan_merge(MergeMode::Busy, to, usize::MAX) {
             index.finish_merge(&plan, plan.write(to, &|| false).unwrap());
         }
         assert_eq!((crate::info::term_count(&index), index.summary().records), (0, 0));
-        assert_eq!(index.counts(SlotCoverage::Whole).unwrap(), DocumentCounts::default());
+        assert_eq!(index.document_counts(SlotCoverage::Whole).unwrap(), DocumentCounts::default());
     }
 }
 
@@ -319,14 +319,14 @@ fn mutilated_queries_and_expressions_cause_no_panic() {
         let content = content(random, DocumentType::Hash);
         keys.0.insert(vec![slot as u8], content.clone());
         index
-            .set(
+            .update_document(
                 &[slot as u8],
                 Some(StoredDocument { content: Some(content), order: 0, deadline: None, slot }),
                 &keys,
             )
             .unwrap();
     }
-    index.end_loading();
+    index.finish_loading();
     for round in 0..20_000 {
         let expression = "format('%s', substr(@t, -1, 2e0)) != null && !(@n ^ -2 % 3 <= year(1e9))";
         let mut text =
@@ -341,7 +341,7 @@ fn mutilated_queries_and_expressions_cause_no_panic() {
         let words = OwnedRequest::from_arguments([
             query, b"PARAMS", b"2", b"x", &[1; 12], b"APPLY", applied,
         ]);
-        let defaults = Defaults { dialect: random.u32(1..3), ..DEFAULTS };
+        let defaults = SearchDefaults { dialect: random.u32(1..3), ..DEFAULTS };
         if let Ok(request) =
             ParsedSearch::parse_aggregate(index.schema(), words.args(), defaults, &keys)
         {

@@ -30,7 +30,7 @@ impl SearchBudget for Counter {
     }
 }
 
-impl Host for Counter {
+impl SearchHost for Counter {
     fn read(&self, _: &[u8], _: FieldSelection<'_>) -> Result<Option<KeyContent>> {
         Ok(Some(self.content.clone()))
     }
@@ -57,7 +57,7 @@ fn work(schema: &str, (content, keys): (&KeyContent, u16), line: &str) -> (usize
     for slot in 0..keys {
         let stored =
             StoredDocument { content: Some(content.clone()), order: 0, deadline: None, slot };
-        index.set(&slot.to_be_bytes(), Some(stored), &host).unwrap();
+        index.update_document(&slot.to_be_bytes(), Some(stored), &host).unwrap();
     }
     host.spent.take();
     let (command, line) = line.split_once(' ').unwrap();
@@ -66,7 +66,7 @@ fn work(schema: &str, (content, keys): (&KeyContent, u16), line: &str) -> (usize
     } else {
         ParsedSearch::parse_aggregate
     };
-    let defaults = Defaults::UNLIMITED;
+    let defaults = SearchDefaults::UNLIMITED;
     let request = parse(&schema, words(line).args(), defaults, &host).unwrap();
     index.search(&request, SlotCoverage::Whole, &host).unwrap();
     host.spent.get()
@@ -116,6 +116,6 @@ fn lookups_and_paths_count_although_they_find_nothing() {
 fn a_sort_in_steps_is_stable() {
     let host = Counter { content: KeyContent::Json(Vec::new()), spent: Cell::default() };
     let mut items = Vec::from_iter((0..1000).map(|place| (place * 7919 % 13, place)));
-    budget::sort(&mut items, 1000, &host, &|one, other| one.0.cmp(&other.0)).unwrap();
+    budget::sort_within_budget(&mut items, 1000, &host, &|one, other| one.0.cmp(&other.0)).unwrap();
     assert!(items.is_sorted());
 }

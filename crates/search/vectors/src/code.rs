@@ -51,7 +51,7 @@ fn word(row: &[i8], at: usize) -> u32 {
 
 /// A range that is guaranteed to contain the exact distance.
 #[derive(Clone, Copy)]
-pub(crate) struct Bounds {
+pub(crate) struct DistanceBounds {
     pub at_least: f32,
     pub at_most: f32,
 }
@@ -212,11 +212,11 @@ impl Query {
     }
 
     #[inline]
-    pub fn coarse_bounds(&self, code: QuantizedVector<'_>) -> Bounds {
+    pub fn coarse_distance_bounds(&self, code: QuantizedVector<'_>) -> DistanceBounds {
         self.bounds(self.coarse, self.product(&self.first, code), code)
     }
 
-    pub fn fine_bounds(&self, code: QuantizedVector<'_>) -> Bounds {
+    pub fn tight_distance_bounds(&self, code: QuantizedVector<'_>) -> DistanceBounds {
         let product = self.product(&self.first, code) + self.product(&self.second, code);
         self.bounds(self.fine, product, code)
     }
@@ -228,7 +228,12 @@ impl Query {
     }
 
     #[inline(always)]
-    fn bounds(&self, own: Approximation, product: f64, code: QuantizedVector<'_>) -> Bounds {
+    fn bounds(
+        &self,
+        own: Approximation,
+        product: f64,
+        code: QuantizedVector<'_>,
+    ) -> DistanceBounds {
         let around_product = |norm: f64| {
             let error = own.norm * code.residual + own.residual * (norm + code.residual);
             let error = error * (1.0 + ROUNDING) + ROUNDING * own.norm * norm;
@@ -252,6 +257,6 @@ impl Query {
         };
         // The bounds remain valid as `f32`, because rounding is monotonic and `Metric::distance`
         // rounds in the same way.
-        Bounds { at_least: at_least as f32, at_most: at_most as f32 }
+        DistanceBounds { at_least: at_least as f32, at_most: at_most as f32 }
     }
 }

@@ -23,8 +23,8 @@ enum Body {
 }
 
 impl VectorIndex {
-    /// Creates an empty index. Call [`Self::end_loading`] after adding the initial documents with
-    /// [`Self::set`].
+    /// Creates an empty index. Call [`Self::finish_loading`] after adding the initial documents with
+    /// [`Self::set_vectors`].
     pub fn new(shape: VectorIndexConfig) -> VectorIndex {
         let coder = Quantizer::new(shape.dimensions, shape.metric);
         let body = match shape.graph {
@@ -37,7 +37,7 @@ impl VectorIndex {
     /// Creates an empty index from the output of [`Self::save`], so that each saved vector regains
     /// its edges when it is added again. The data is ignored if it is corrupt or was saved with a
     /// different configuration.
-    pub fn from_saved(shape: VectorIndexConfig, saved: &[u8]) -> VectorIndex {
+    pub fn from_saved_graph(shape: VectorIndexConfig, saved: &[u8]) -> VectorIndex {
         let mut index = VectorIndex::new(shape);
         if let Body::Graph(graph) = &mut index.body
             && graph.load(saved).is_none()
@@ -52,7 +52,7 @@ impl VectorIndex {
     ///
     /// Document numbers must be dense. Each vector must have the configured number of dimensions
     /// and contain only finite values. `key_hash` identifies the document across restarts.
-    pub fn set(&mut self, document: u32, key_hash: u64, vectors: &[Vec<f32>]) {
+    pub fn set_vectors(&mut self, document: u32, key_hash: u64, vectors: &[Vec<f32>]) {
         let nodes = self.nodes_mut();
         let old = nodes.detach_document(document).into_iter();
         let mut old: BTreeMap<u64, u32> =
@@ -68,7 +68,7 @@ impl VectorIndex {
             // Quantize the vector even if a node with the same fingerprint exists. A fingerprint
             // collision can then affect only the graph's edges, never the stored vector.
             let coder = self.nodes().coder;
-            coder.encode(vector, self.nodes_mut().assign(node, document));
+            coder.encode(vector, self.nodes_mut().assign_to_document(node, document));
         }
         for node in old.into_values() {
             match &mut self.body {
@@ -93,53 +93,53 @@ impl VectorIndex {
     }
 
     /// Moves the vectors of document `old` to document `new`, which must not have any.
-    pub fn renumber(&mut self, old: u32, new: u32) {
+    pub fn renumber_document(&mut self, old: u32, new: u32) {
         let nodes = self.nodes_mut();
         for node in nodes.detach_document(old) {
-            nodes.assign(node, new);
+            nodes.assign_to_document(node, new);
         }
     }
 
     /// Serializes the fingerprint and quantized code of each of a document's vectors.
-    pub fn codes(&self, document: u32) -> Vec<u8> {
+    pub fn export_quantized_vectors(&self, document: u32) -> Vec<u8> {
         let nodes = self.nodes();
         let mut bytes = Vec::new();
-        for node in nodes.nodes_of_document(document) {
+        for node in nodes.document_nodes(document) {
             bytes.extend(nodes.fingerprints[node].to_le_bytes());
-            bytes.extend(nodes.code_bytes(node));
+            bytes.extend(nodes.quantized_bytes(node));
         }
         bytes
     }
 
-    /// Adds a new document like [`Self::set`], but from the output of [`Self::codes`] on an index
+    /// Adds a new document like [`Self::set_vectors`], but from the output of [`Self::export_quantized_vectors`] on an index
     /// with the same configuration.
-    pub fn set_codes(&mut self, document: u32, codes: &[u8]) {
+    pub fn import_quantized_vectors(&mut self, document: u32, codes: &[u8]) {
         let vectors = codes.chunks_exact(8 + self.nodes().coder.row_width());
         for (fingerprint, code) in vectors.filter_map(<[u8]>::split_first_chunk) {
             let node = self.add(u64::from_le_bytes(*fingerprint));
-            let row = self.nodes_mut().assign(node, document);
+            let row = self.nodes_mut().assign_to_document(node, document);
             row.iter_mut().zip(code).for_each(|(digit, byte)| *digit = *byte as i8);
         }
     }
 
     /// Signals that all initial documents have been added. Saved nodes whose vectors were not added
     /// again are removed.
-    pub fn end_loading(&mut self) {
+    pub fn finish_loading(&mut self) {
         if let Body::Graph(graph) = &mut self.body {
-            graph.end_loading();
+            graph.finish_loading();
         }
     }
 
     /// Returns whether [`Self::run_maintenance_step`] has maintenance to perform. Always false
-    /// before [`Self::end_loading`].
-    pub fn has_work(&self) -> bool {
-        self.graph().is_some_and(Graph::has_work)
+    /// before [`Self::finish_loading`].
+    pub fn needs_maintenance(&self) -> bool {
+        self.graph().is_some_and(Graph::needs_maintenance)
     }
 
     /// Returns whether removed vectors occupy significant memory and no slot is free for a new
     /// vector. [`Self::run_maintenance_step`] reclaims their slots.
-    pub fn needs_reclaim(&self) -> bool {
-        self.graph().is_some_and(Graph::needs_reclaim)
+    pub fn should_reclaim_memory(&self) -> bool {
+        self.graph().is_some_and(Graph::should_reclaim_memory)
     }
 
     /// Spends a millisecond or two linking new vectors and repairing the graph around removed ones.
@@ -152,7 +152,7 @@ impl VectorIndex {
 
     /// Returns the documents that may be among the `k` nearest, in ascending order of `at_least`. A
     /// graph search can miss some, but returns at least `k` if that many exist.
-    pub fn nearest(
+    pub fn find_nearest(
         &self,
         probe: &VectorQuery<'_>,
         k: usize,
@@ -162,7 +162,7 @@ impl VectorIndex {
 
     /// Returns the documents with `at_least <= radius`, in ascending order of that bound. A graph
     /// search continues until it has passed `radius * (1 + epsilon)`, and can miss some.
-    pub fn within_radius(
+    pub fn find_within_radius(
         &self,
         probe: &VectorQuery<'_>,
         radius: f32,
@@ -183,8 +183,8 @@ impl VectorIndex {
 
     /// Returns the number of vectors that [`Self::run_maintenance_step`] has not linked into the
     /// graph yet, and that every search must scan.
-    pub fn unlinked_count(&self) -> usize {
-        self.graph().map_or(0, Graph::unlinked_count)
+    pub fn unlinked_vector_count(&self) -> usize {
+        self.graph().map_or(0, Graph::unlinked_node_count)
     }
 
     /// Returns the memory allocated by the index, in bytes.

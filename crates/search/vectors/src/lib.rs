@@ -56,7 +56,7 @@ pub struct VectorIndexConfig {
 /// vector.
 #[derive(Clone, Copy, Debug)]
 pub struct Candidate {
-    /// The document number that was passed to [`VectorIndex::set`].
+    /// The document number that was passed to [`VectorIndex::set_vectors`].
     pub document: u32,
     /// A lower bound on the exact [`Metric::distance`].
     pub at_least: f32,

@@ -74,7 +74,7 @@ impl Nodes {
         self.codes.memory_usage() + tables + self.slot_count() as usize / 8
     }
 
-    pub fn free_slots(&self) -> usize {
+    pub fn free_slot_count(&self) -> usize {
         self.free.len() as usize
     }
 
@@ -95,7 +95,7 @@ impl Nodes {
     }
 
     /// Assigns `node` to `document`, and returns its code buffer for the caller to fill.
-    pub fn assign(&mut self, node: u32, document: u32) -> &mut [i8] {
+    pub fn assign_to_document(&mut self, node: u32, document: u32) -> &mut [i8] {
         self.firsts.grow_to(document + 1);
         let next = std::mem::replace(&mut self.firsts[document], Link::to(node));
         self.owners[node] = Owner { document: Link::to(document), next };
@@ -104,13 +104,13 @@ impl Nodes {
         self.codes.row_mut(node)
     }
 
-    pub fn code_bytes(&self, node: u32) -> impl Iterator<Item = u8> {
+    pub fn quantized_bytes(&self, node: u32) -> impl Iterator<Item = u8> {
         self.codes.row(node).iter().map(|byte| *byte as u8)
     }
 
     /// Detaches all nodes from `document` and returns them. Their codes are left intact.
     pub fn detach_document(&mut self, document: u32) -> Vec<u32> {
-        let nodes: Vec<u32> = self.nodes_of_document(document).collect();
+        let nodes: Vec<u32> = self.document_nodes(document).collect();
         for &node in &nodes {
             self.owners[node] = Owner::default();
         }
@@ -122,7 +122,7 @@ impl Nodes {
         nodes
     }
 
-    pub fn nodes_of_document(&self, document: u32) -> impl Iterator<Item = u32> {
+    pub fn document_nodes(&self, document: u32) -> impl Iterator<Item = u32> {
         let first = if document < self.firsts.len() { self.firsts[document].get() } else { None };
         std::iter::successors(first, |&node| self.owners[node].next.get())
     }
@@ -134,19 +134,19 @@ impl Nodes {
 
     /// Returns whether `node` is the last in its document's list, which is true for exactly one
     /// node per document.
-    pub fn is_last_of_document(&self, node: u32) -> bool {
+    pub fn is_last_node_in_document(&self, node: u32) -> bool {
         self.owners[node].next.get().is_none()
     }
 
     #[inline]
-    pub fn code(&self, node: u32) -> QuantizedVector<'_> {
+    pub fn quantized_vector(&self, node: u32) -> QuantizedVector<'_> {
         QuantizedVector::read(self.codes.row(node))
     }
 
     /// Prefetches the codes of `nodes` by reading one byte per cache line, so that the cache misses
     /// overlap. A real prefetch instruction would require `unsafe`.
     #[inline]
-    pub fn preload(&self, nodes: &[u32]) {
+    pub fn prefetch(&self, nodes: &[u32]) {
         let mut sum = 0;
         for &node in nodes {
             let row = self.codes.row(node);

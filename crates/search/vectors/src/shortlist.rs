@@ -75,7 +75,7 @@ impl<'a> CandidateSet<'a> {
 
     /// Returns the document that owns `node`, if there is one and it passes the filter.
     #[inline]
-    pub fn filtered_document(&self, node: u32) -> Option<u32> {
+    pub fn document_if_allowed(&self, node: u32) -> Option<u32> {
         let document = self.nodes.document(node)?;
         self.probe.among.is_none_or(|among| among.contains(document)).then_some(document)
     }
@@ -84,8 +84,9 @@ impl<'a> CandidateSet<'a> {
     pub fn scan(&mut self) -> Result<(), VectorError> {
         let nodes = self.nodes;
         match self.probe.among {
-            Some(among) if among.len() < u64::from(nodes.slot_count() / 2) => self
-                .compare_nodes(among.iter().flat_map(|document| nodes.nodes_of_document(document))),
+            Some(among) if among.len() < u64::from(nodes.slot_count() / 2) => {
+                self.compare_nodes(among.iter().flat_map(|document| nodes.document_nodes(document)))
+            }
             _ => self.compare_nodes(0..nodes.slot_count()),
         }
     }
@@ -103,13 +104,13 @@ impl<'a> CandidateSet<'a> {
             let mut count = 0;
             for node in nodes.by_ref().take(BATCH) {
                 seen += 1;
-                if let Some(document) = self.filtered_document(node) {
+                if let Some(document) = self.document_if_allowed(node) {
                     (batch[count], documents[count]) = (node, document);
                     count += 1;
                 }
             }
             self.spend(seen)?;
-            self.nodes.preload(&batch[..count]);
+            self.nodes.prefetch(&batch[..count]);
             for (&node, document) in batch[..count].iter().zip(documents) {
                 self.compare(node, document);
             }
@@ -121,14 +122,14 @@ impl<'a> CandidateSet<'a> {
 
     #[inline]
     fn compare(&mut self, node: u32, document: u32) {
-        let bounds = self.query.coarse_bounds(self.nodes.code(node));
+        let bounds = self.query.coarse_distance_bounds(self.nodes.quantized_vector(node));
         if bounds.at_least > self.limit {
             return;
         }
         self.kept.push((document, bounds.at_least));
         if let SearchGoal::Nearest(k) = self.goal
             && bounds.at_most < self.limit
-            && self.nodes.is_last_of_document(node)
+            && self.nodes.is_last_node_in_document(node)
         {
             self.best.push(UpperBound(bounds.at_most));
             if self.best.len() > k {
@@ -152,9 +153,9 @@ impl<'a> CandidateSet<'a> {
         for (document, _) in kept {
             let mut at_least = f32::INFINITY;
             let mut at_most = f32::INFINITY;
-            for node in nodes.nodes_of_document(document) {
+            for node in nodes.document_nodes(document) {
                 self.spend(2)?;
-                let bounds = self.query.fine_bounds(nodes.code(node));
+                let bounds = self.query.tight_distance_bounds(nodes.quantized_vector(node));
                 at_least = at_least.min(bounds.at_least);
                 at_most = at_most.min(bounds.at_most);
             }

@@ -35,7 +35,7 @@ impl Model {
     fn new(dimensions: usize, metric: Metric, graph: Option<GraphOptions>) -> Model {
         let shape = VectorIndexConfig { dimensions, metric, graph };
         let mut index = VectorIndex::new(shape);
-        index.end_loading();
+        index.finish_loading();
         Model { shape, index, documents: BTreeMap::new() }
     }
 
@@ -48,34 +48,34 @@ impl Model {
 
     fn set(&mut self, document: u32, vectors: Vec<Vec<f32>>) {
         let key = self.documents.remove(&document).map_or(document.into(), |old| old.0);
-        self.index.set(document, key, &vectors);
+        self.index.set_vectors(document, key, &vectors);
         if !vectors.is_empty() {
             self.documents.insert(document, (key, vectors));
         }
     }
 
     fn finish_work(&mut self) {
-        while self.index.has_work() {
+        while self.index.needs_maintenance() {
             self.index.run_maintenance_step();
         }
-        assert_eq!(self.index.unlinked_count(), 0);
+        assert_eq!(self.index.unlinked_vector_count(), 0);
         self.check_graph();
     }
 
     fn check_graph(&self) {
-        self.index.graph().inspect(|graph| graph.check());
+        self.index.graph().inspect(|graph| graph.assert_invariants());
     }
 
     /// Simulates a restart by restoring the `saved` graph and adding the documents again under
     /// different numbers.
     fn restart(&mut self, saved: &[u8]) {
-        self.index = VectorIndex::from_saved(self.shape, saved);
+        self.index = VectorIndex::from_saved_graph(self.shape, saved);
         self.documents =
             (0..).zip(std::mem::take(&mut self.documents).into_values().rev()).collect();
         for (&document, (key, vectors)) in &self.documents {
-            self.index.set(document, *key, vectors);
+            self.index.set_vectors(document, *key, vectors);
         }
-        self.index.end_loading();
+        self.index.finish_loading();
         self.check_graph();
     }
 
@@ -112,7 +112,7 @@ impl Model {
     }
 
     fn recall_of(&self, probe: &VectorQuery<'_>, k: usize) -> f64 {
-        let found = self.verify(probe, &self.index.nearest(probe, k).unwrap());
+        let found = self.verify(probe, &self.index.find_nearest(probe, k).unwrap());
         let truth = self.truth(probe);
         let k = k.min(truth.len());
         let hits = found[..k].iter().filter(|&&distance| distance <= truth[k - 1]).count();
@@ -130,7 +130,7 @@ impl Model {
         assert_eq!(self.recall_of(probe, k), 1.0);
         let truth = self.truth(probe);
         let radius = truth.get(k).copied().unwrap_or(1.0);
-        let found = self.index.within_radius(probe, radius, 0.01).unwrap();
+        let found = self.index.find_within_radius(probe, radius, 0.01).unwrap();
         assert!(found.iter().all(|candidate| candidate.at_least <= radius));
         let inside = |distances: &[f32]| distances.partition_point(|&distance| distance <= radius);
         assert_eq!(inside(&self.verify(probe, &found)), inside(&truth));
@@ -196,9 +196,9 @@ fn bounds_exclude_most_documents() {
     for metric in METRICS {
         let mut model = Model::new(64, metric, None);
         (0..2000).for_each(|document| model.set(document, vec![uniform(&mut rng, 64)]));
-        let found = model.index.nearest(&probe(&uniform(&mut rng, 64), None), 10).unwrap();
+        let found = model.index.find_nearest(&probe(&uniform(&mut rng, 64), None), 10).unwrap();
         assert!((10..20).contains(&found.len()), "{}", found.len());
-        assert!(!model.index.has_work() && model.index.save().is_empty());
+        assert!(!model.index.needs_maintenance() && model.index.save().is_empty());
     }
 }
 
@@ -265,7 +265,7 @@ fn recall_survives_filters_and_churn() {
             |_| model.recall_of(&VectorQuery { effort: Some(10), ..probe(&vector(), None) }, 10);
         let recall = (0..40).map(hasty).sum::<f64>() / 40.0;
         assert!((0.5..1.0).contains(&recall), "{recall} {metric:?}");
-        assert!(model.index.graph().unwrap().unreachable_count() <= 3, "{metric:?}");
+        assert!(model.index.graph().unwrap().unreachable_node_count() <= 3, "{metric:?}");
         assert!(model.index.graph().unwrap().nodes().slot_count() < LARGE * 8 / 5);
     }
 }
@@ -276,7 +276,7 @@ fn a_caller_that_works_while_the_graph_is_crowded_bounds_its_memory() {
     let mut vector = || uniform(&mut rng, 16);
     let mut model = Model::large(16, Metric::L2, |_| vector());
     for document in (0..LARGE).chain(0..LARGE) {
-        while model.index.needs_reclaim() {
+        while model.index.should_reclaim_memory() {
             model.index.run_maintenance_step();
         }
         model.set(document, vec![vector()]);
@@ -301,7 +301,7 @@ fn a_graph_search_widens_for_ranges_filters_and_documents_with_many_vectors() {
     let truth = model.truth(&probe(&query, None));
     for count in [5, 25, 500] {
         let found =
-            model.index.within_radius(&probe(&query, None), truth[count - 1], 0.01).unwrap();
+            model.index.find_within_radius(&probe(&query, None), truth[count - 1], 0.01).unwrap();
         assert_eq!(model.verify(&probe(&query, None), &found)[..count], truth[..count]);
     }
     for nearest in [20, 300] {
@@ -370,16 +370,16 @@ fn a_saved_graph_needs_work_only_for_what_has_changed() {
     let saved = model.index.save();
     let changes = model.index.change_count();
     model.set(7, model.documents[&7].1.clone());
-    assert!(!model.index.has_work() && model.index.change_count() == changes);
+    assert!(!model.index.needs_maintenance() && model.index.change_count() == changes);
     model.restart(&saved);
-    assert!(!model.index.has_work() && model.index.save() == saved);
+    assert!(!model.index.needs_maintenance() && model.index.save() == saved);
     let original = model.documents.clone();
     for changed in [50, 1200, 2000] {
         model.documents = original.clone();
         (0..changed).for_each(|document| model.set(document, vec![uniform(&mut rng, 16)]));
         model.restart(&saved);
         assert_eq!(
-            model.index.unlinked_count() as u32,
+            model.index.unlinked_vector_count() as u32,
             if changed < LARGE / 2 { changed } else { LARGE }
         );
         model.assert_recall(None, || uniform(&mut rng, 16));
@@ -402,7 +402,7 @@ fn corrupt_saved_bytes_are_harmless() {
         bytes[at] ^= 1 << rng.u8(..8);
         for corrupt in [&bytes, &saved[..at]] {
             model.restart(corrupt);
-            assert_eq!(model.index.unlinked_count(), 20);
+            assert_eq!(model.index.unlinked_vector_count(), 20);
         }
         bytes.truncate(saved.len() - 8);
         bytes.extend(model.index.graph().unwrap().checksum(&bytes));
@@ -411,7 +411,7 @@ fn corrupt_saved_bytes_are_harmless() {
     }
     model.shape.metric = Metric::Cosine;
     model.restart(&saved);
-    assert_eq!(model.index.unlinked_count(), 20);
+    assert_eq!(model.index.unlinked_vector_count(), 20);
 }
 
 #[test]
@@ -419,13 +419,14 @@ fn a_search_can_be_cancelled_and_refuses_a_wrong_vector() {
     let mut rng = Rng::with_seed(11);
     let mut model = Model::new(4096, Metric::L2, None);
     let vector = uniform(&mut rng, 4096);
-    (0..2000).for_each(|document| model.index.set(document, 0, std::slice::from_ref(&vector)));
+    (0..2000)
+        .for_each(|document| model.index.set_vectors(document, 0, std::slice::from_ref(&vector)));
     let polls = Cell::new(0);
     let is_cancelled = || polls.replace(polls.get() + 1) > 0;
     let cancelled = VectorQuery { is_cancelled: &is_cancelled, ..probe(&vector, None) };
-    assert_eq!(model.index.nearest(&cancelled, 1).unwrap_err(), VectorError::Cancelled);
+    assert_eq!(model.index.find_nearest(&cancelled, 1).unwrap_err(), VectorError::Cancelled);
     for wrong in [&[1.0; 3][..], &[f32::NAN; 4096]] {
-        let error = model.index.nearest(&probe(wrong, None), 1).unwrap_err();
+        let error = model.index.find_nearest(&probe(wrong, None), 1).unwrap_err();
         assert_eq!(error, VectorError::InvalidVector { dimensions: 4096 });
     }
 }

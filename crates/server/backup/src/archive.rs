@@ -9,7 +9,7 @@
 
 use std::sync::Arc;
 
-use crate::names::{CompletionMarker, functions_name};
+use crate::names::{CompletionMarker, functions_object_name};
 use crate::{BackupAttempt, Catalog, Error, Result};
 
 const MAGIC: &[u8; 8] = b"ARYABAK1";
@@ -56,16 +56,20 @@ impl Archive {
         Ok(paths.iter().filter_map(|it| Some(it.strip_prefix(&self.folder)?.to_owned())).collect())
     }
 
-    pub(crate) fn remove_pieces(&self, catalog: &Catalog, attempt: BackupAttempt) -> Result<()> {
+    pub(crate) fn remove_backup_parts(
+        &self,
+        catalog: &Catalog,
+        attempt: BackupAttempt,
+    ) -> Result<()> {
         let mut numbers = catalog.pieces.get(&attempt).into_iter().flatten();
-        numbers.try_for_each(|number| self.remove(&attempt.piece_name(*number)))
+        numbers.try_for_each(|number| self.remove(&attempt.chunk_object_name(*number)))
     }
 
-    pub fn catalog(&self) -> Result<Catalog> {
+    pub fn load_catalog(&self) -> Result<Catalog> {
         Ok(Catalog::from_object_names(&self.list("")?))
     }
 
-    pub(crate) fn shard_catalog(&self, shard: u16) -> Result<Catalog> {
+    pub(crate) fn load_shard_catalog(&self, shard: u16) -> Result<Catalog> {
         Ok(Catalog::from_object_names(&self.list(&format!("shard-{shard}"))?))
     }
 
@@ -95,10 +99,12 @@ impl Archive {
     pub fn verify(&self, catalog: &Catalog) -> Result<Vec<Error>> {
         let parts = catalog.logs.values().flatten().filter(|part| !part.is_empty());
         let fulls = catalog.fulls.iter().flat_map(|full| {
-            (0..full.pieces).map(|number| full.attempt.piece_name(number)).chain([full.name()])
+            (0..full.pieces)
+                .map(|number| full.attempt.chunk_object_name(number))
+                .chain([full.name()])
         });
         let mut found = Vec::new();
-        let functions = catalog.functions.iter().map(|time| functions_name(*time));
+        let functions = catalog.functions.iter().map(|time| functions_object_name(*time));
         let others = functions.chain(catalog.seal.map(CompletionMarker::name));
         for name in fulls.chain(parts.map(|part| part.name())).chain(others) {
             match self.get(&name) {

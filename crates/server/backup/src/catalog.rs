@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aryavarth_topology::Position;
+use aryavarth_topology::ChangeStreamPosition;
 
 use crate::names::{BackupAttempt, CompletionMarker, ObjectName};
 use crate::{BackupSlotRange, Error, FullBackup, LogPart, Result, Timestamp};
@@ -54,16 +54,16 @@ impl Catalog {
         self.pieces.keys().copied().filter(move |attempt| !has_manifest(attempt))
     }
 
-    pub(crate) fn log(&self, shard: u16) -> &[LogPart] {
+    pub(crate) fn log_parts(&self, shard: u16) -> &[LogPart] {
         self.logs.get(&shard).map_or(&[], Vec::as_slice)
     }
 
     /// Returns the newest full backups taken at or before `time` that together cover each slot
     /// exactly once, oldest first. Fails if some slot has no such backup.
-    pub(crate) fn covering_full_backups(&self, time: u64) -> Result<Vec<FullBackup>> {
+    pub(crate) fn select_full_backups(&self, time: u64) -> Result<Vec<FullBackup>> {
         let mut chosen: Vec<FullBackup> = Vec::new();
         let lacks = |slots: BackupSlotRange, chosen: &[FullBackup]| {
-            slots.first_uncovered(chosen.iter().map(|full| full.slots)).is_some()
+            slots.first_uncovered_slot(chosen.iter().map(|full| full.slots)).is_some()
         };
         for full in self.fulls.iter().rev().filter(|full| full.time <= time) {
             if lacks(full.slots, &chosen) {
@@ -81,10 +81,10 @@ impl Catalog {
     pub(crate) fn contiguous_log_parts(
         &self,
         shard: u16,
-        mut after: Position,
+        mut after: ChangeStreamPosition,
         time: u64,
     ) -> Result<Vec<LogPart>> {
-        let log = self.log(shard);
+        let log = self.log_parts(shard);
         let mut chain = Vec::new();
         let mut has_later = false;
         let mut parts = log[log.partition_point(|part| part.last < after)..].iter();

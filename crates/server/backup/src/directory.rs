@@ -16,9 +16,9 @@ const UNFINISHED: char = '#';
 /// Backup storage in a local directory. The directory itself is never created, because it may be a
 /// mount point whose volume is missing.
 #[derive(Clone)]
-pub struct Directory(pub PathBuf);
+pub struct LocalDirectoryStorage(pub PathBuf);
 
-impl Directory {
+impl LocalDirectoryStorage {
     fn write(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
         let mut folder = self.0.clone();
         for part in Path::new(name).parent().into_iter().flatten() {
@@ -69,7 +69,7 @@ fn if_found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-impl BackupStorage for Directory {
+impl BackupStorage for LocalDirectoryStorage {
     fn put(&self, name: &str, bytes: Vec<u8>) -> Result<()> {
         self.write(name, &bytes).map_err(|error| self.failed("write", name, &error))
     }
@@ -99,9 +99,9 @@ mod tests {
     #[test]
     fn only_the_owner_can_access_objects() {
         let root = tempfile::tempdir().unwrap();
-        Directory(root.path().to_owned()).put("a/b/c", vec![1]).unwrap();
+        LocalDirectoryStorage(root.path().to_owned()).put("a/b/c", vec![1]).unwrap();
         let mode = |name| root.path().join(name).metadata().unwrap().mode() & 0o777;
         assert_eq!(["a", "a/b", "a/b/c"].map(mode), [0o700, 0o700, 0o600]);
-        assert!(Directory(root.path().join("unmounted")).put("a/b", vec![1]).is_err());
+        assert!(LocalDirectoryStorage(root.path().join("unmounted")).put("a/b", vec![1]).is_err());
     }
 }

@@ -5,13 +5,13 @@
 //!  position, two u64 │ last number of its batch u64 │ database u16 │ length u64 │ command
 //! ```
 
-use aryavarth_topology::Position;
+use aryavarth_topology::ChangeStreamPosition;
 
 /// One command in a backup, encoded in the Redis protocol, with its position in the change stream.
 /// In a full backup, the position is zero.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupEntry {
-    pub position: Position,
+    pub position: ChangeStreamPosition,
     /// The sequence number of the last change that was committed in the same batch as this one.
     pub batch_end: u64,
     pub database: u16,
@@ -38,7 +38,7 @@ impl BackupEntry {
             let (command, rest) =
                 rest.split_at_checked(u64::from_be_bytes(*length).try_into().ok()?)?;
             entries.push(BackupEntry {
-                position: Position::decode(*position),
+                position: ChangeStreamPosition::decode(*position),
                 batch_end: u64::from_be_bytes(*batch_end),
                 database: u16::from_be_bytes(*database),
                 command: command.to_vec(),

@@ -5,7 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use aryavarth_diagnostics::exit::Exit;
 use aryavarth_diagnostics::failure::Failure;
-use aryavarth_topology::Position;
+use aryavarth_topology::ChangeStreamPosition;
 
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
@@ -43,7 +43,7 @@ pub enum Error {
     #[error("no complete full backup of all keys is old enough")]
     NoFull,
     #[error("the log of shard {shard} has a gap after position {after}")]
-    Gap { shard: u16, after: Position },
+    Gap { shard: u16, after: ChangeStreamPosition },
     #[error("the log of shard {shard} ends before {needed}")]
     LogEnds { shard: u16, needed: Timestamp },
     #[error("no log of slot {0} reaches that moment")]

@@ -4,9 +4,9 @@
 use std::hash::{BuildHasher, RandomState};
 use std::time::Duration;
 
-use aryavarth_topology::Position;
+use aryavarth_topology::ChangeStreamPosition;
 
-use crate::names::{BackupAttempt, SHARD_OF_FUNCTIONS, functions_name};
+use crate::names::{BackupAttempt, FUNCTION_BACKUP_SHARD, functions_object_name};
 use crate::{
     Archive, BackupEntry, BackupSlotRange, BackupSource, Catalog, Error, FullBackup, Result,
 };
@@ -22,7 +22,7 @@ pub struct BackupSchedule {
 /// Metadata of the shard snapshot that was written to a full backup.
 pub struct ShardSnapshotInfo {
     /// The change stream position of the last change included in the snapshot.
-    pub position: Position,
+    pub position: ChangeStreamPosition,
     pub time: u64,
     pub slots: BackupSlotRange,
     /// The server settings that a restore needs in order to accept all keys.
@@ -30,30 +30,30 @@ pub struct ShardSnapshotInfo {
 }
 
 /// Buffers the commands of a full backup and writes them to the archive as numbered pieces.
-pub struct PieceWriter<'a> {
+pub struct FullBackupWriter<'a> {
     pub(crate) archive: &'a Archive,
     attempt: BackupAttempt,
     written: u64,
     bytes: Vec<u8>,
 }
 
-impl<'a> PieceWriter<'a> {
-    pub(crate) fn begin(archive: &'a Archive, shard: u16, began: u64) -> PieceWriter<'a> {
+impl<'a> FullBackupWriter<'a> {
+    pub(crate) fn begin(archive: &'a Archive, shard: u16, began: u64) -> FullBackupWriter<'a> {
         let attempt = BackupAttempt { shard, began, random: RandomState::new().hash_one(began) };
-        PieceWriter { archive, attempt, written: 0, bytes: Vec::new() }
+        FullBackupWriter { archive, attempt, written: 0, bytes: Vec::new() }
     }
 
     /// Starts the full backup over as a new attempt. The pieces written so far are cleaned up
     /// later, like those of an interrupted backup.
     pub fn restart(&mut self) {
-        *self = PieceWriter::begin(self.archive, self.attempt.shard, self.attempt.began);
+        *self = FullBackupWriter::begin(self.archive, self.attempt.shard, self.attempt.began);
     }
 
     /// Writes the last piece and returns the description of the full backup. The caller must still
     /// write the manifest.
     pub(crate) fn finish(
         mut self,
-        position: Position,
+        position: ChangeStreamPosition,
         time: u64,
         slots: BackupSlotRange,
     ) -> Result<FullBackup> {
@@ -64,15 +64,17 @@ impl<'a> PieceWriter<'a> {
     }
 
     pub fn add(&mut self, database: u16, command: Vec<u8>) -> Result<()> {
-        BackupEntry { position: Position::ZERO, batch_end: 0, database, command }
+        BackupEntry { position: ChangeStreamPosition::ZERO, batch_end: 0, database, command }
             .append_to(&mut self.bytes);
         if self.bytes.len() >= self.archive.object_size { self.flush() } else { Ok(()) }
     }
 
     fn flush(&mut self) -> Result<()> {
         if !self.bytes.is_empty() {
-            self.archive
-                .put(&self.attempt.piece_name(self.written), std::mem::take(&mut self.bytes))?;
+            self.archive.put(
+                &self.attempt.chunk_object_name(self.written),
+                std::mem::take(&mut self.bytes),
+            )?;
             self.written += 1;
         }
         Ok(())
@@ -82,7 +84,7 @@ impl<'a> PieceWriter<'a> {
 /// Removes a shard's obsolete backup objects, and takes a new full backup if one is due or if a log
 /// gap or shard split has occurred since the last one. Returns the newest full backup.
 ///
-/// The shard's log must have been [shipped](crate::LogShipper::ship) before `catalog` was read.
+/// The shard's log must have been [shipped](crate::LogShipper::upload_changes) before `catalog` was read.
 pub fn maintain_backups(
     archive: &Archive,
     catalog: &Catalog,
@@ -104,7 +106,7 @@ pub fn maintain_backups(
         // A shard split requires a new full backup. A backup from before the split covers both
         // halves, so while restores still use it, the other half cannot recover from a gap in its
         // log by taking its own backup.
-        let was_split = catalog.log(number).last().is_some_and(|it| it.slots != full.slots);
+        let was_split = catalog.log_parts(number).last().is_some_and(|it| it.slots != full.slots);
         !has_gap && !was_split && now < full.time + schedule.every.as_millis() as u64
     };
     let full =
@@ -113,7 +115,7 @@ pub fn maintain_backups(
 }
 
 fn write(archive: &Archive, shard: &dyn BackupSource, began: u64) -> Result<FullBackup> {
-    let mut pieces = PieceWriter::begin(archive, shard.number(), began);
+    let mut pieces = FullBackupWriter::begin(archive, shard.number(), began);
     let copied = shard.copy(&mut pieces)?;
     pieces.complete(copied)
 }
@@ -121,22 +123,22 @@ fn write(archive: &Archive, shard: &dyn BackupSource, began: u64) -> Result<Full
 /// Removes the objects of a shard that are not needed to restore to the timestamp `oldest` or any
 /// later one.
 fn remove_old(archive: &Archive, catalog: &Catalog, shard: u16, oldest: u64) -> Result<()> {
-    let remove_pieces = |attempt| archive.remove_pieces(catalog, attempt);
+    let remove_pieces = |attempt| archive.remove_backup_parts(catalog, attempt);
     catalog
         .unfinished_attempts()
         .filter(|attempt| attempt.shard == shard)
         .try_for_each(remove_pieces)?;
-    let cover = catalog.covering_full_backups(oldest).unwrap_or_default();
+    let cover = catalog.select_full_backups(oldest).unwrap_or_default();
     let Some(needed) = cover.iter().find(|full| full.attempt.shard == shard) else { return Ok(()) };
     let fulls = catalog.fulls.iter().chain(&catalog.broken);
     for full in fulls.filter(|full| full.attempt.shard == shard && full.time < needed.time) {
         archive.remove(&full.name())?;
         remove_pieces(full.attempt)?;
     }
-    if shard == SHARD_OF_FUNCTIONS {
+    if shard == FUNCTION_BACKUP_SHARD {
         let mut outdated = catalog.functions.range(..needed.time);
-        outdated.try_for_each(|time| archive.remove(&functions_name(*time)))?;
+        outdated.try_for_each(|time| archive.remove(&functions_object_name(*time)))?;
     }
-    let mut parts = catalog.log(shard).iter().filter(|part| part.last < needed.position);
+    let mut parts = catalog.log_parts(shard).iter().filter(|part| part.last < needed.position);
     parts.try_for_each(|part| archive.remove(&part.name()))
 }

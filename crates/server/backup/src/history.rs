@@ -12,7 +12,7 @@ const FOLDER: &str = "history-";
 const UNNAMED: &str = "unnamed";
 
 /// All backups of one store: the folder that holds them, and a catalog of its contents.
-pub struct History {
+pub struct BackupHistory {
     pub id: String,
     pub archive: Archive,
     pub catalog: Catalog,
@@ -28,24 +28,24 @@ pub struct LogWriterId {
 
 impl Archive {
     /// Returns a view of the archive that is restricted to the folder of history `id`.
-    pub fn history(&self, id: &str) -> Archive {
+    pub fn scoped_to_history(&self, id: &str) -> Archive {
         self.with_folder(if id == UNNAMED { String::new() } else { format!("{FOLDER}{id}/") })
     }
 
     /// Lists all histories that contain backups, from least to most recently written.
-    pub fn histories(&self) -> Result<Vec<History>> {
+    pub fn histories(&self) -> Result<Vec<BackupHistory>> {
         let mut names = std::collections::BTreeMap::<String, Vec<String>>::new();
         for name in self.list("")? {
             let inside = name.strip_prefix(FOLDER).and_then(|rest| rest.split_once('/'));
             let (id, name) = inside.unwrap_or((UNNAMED, &name));
             names.entry(id.to_owned()).or_default().push(name.to_owned());
         }
-        let history = |(id, names): (String, Vec<String>)| History {
-            archive: self.history(&id),
+        let history = |(id, names): (String, Vec<String>)| BackupHistory {
+            archive: self.scoped_to_history(&id),
             catalog: Catalog::from_object_names(&names),
             id,
         };
-        let mut all: Vec<History> = names.into_iter().map(history).collect();
+        let mut all: Vec<BackupHistory> = names.into_iter().map(history).collect();
         all.retain(|it| {
             let Catalog { logs, pieces, fulls, broken, seal, .. } = &it.catalog;
             logs.len() + pieces.len() + fulls.len() + broken.len() > 0 || seal.is_some()
@@ -60,7 +60,7 @@ impl Archive {
     /// # Errors
     /// Returns [`Error::Ambiguous`] if `id` does not identify exactly one history. Defaulting to
     /// the newest would be unsafe, because it may belong to an empty store.
-    pub fn select_history(&self, id: Option<&str>) -> Result<History> {
+    pub fn select_history(&self, id: Option<&str>) -> Result<BackupHistory> {
         let mut all = self.histories()?;
         let chosen = match id {
             _ if all.is_empty() => return Err(Error::Empty),
@@ -69,7 +69,7 @@ impl Archive {
         };
         match chosen {
             Some(index) => Ok(all.swap_remove(index)),
-            None => Err(Error::Ambiguous(all.iter().map(History::summary).collect())),
+            None => Err(Error::Ambiguous(all.iter().map(BackupHistory::summary).collect())),
         }
     }
 
@@ -79,7 +79,7 @@ impl Archive {
     /// # Errors
     /// Returns [`Error::Diverged`] if another process has, which means that this store was rolled
     /// back or that a copy of it is running.
-    pub fn check_writer(&self, shard: u16, first: LogWriterId) -> Result<()> {
+    pub fn check_no_competing_writer(&self, shard: u16, first: LogWriterId) -> Result<()> {
         let bytes = match self.get(&writer_name(shard)) {
             Err(Error::Missing(_)) => return Ok(()),
             found => found?,
@@ -104,9 +104,9 @@ fn writer_name(shard: u16) -> String {
     format!("shard-{shard}/writer")
 }
 
-impl History {
+impl BackupHistory {
     fn summary(&self) -> String {
-        let windows = RestorePlan::restorable_windows(&self.catalog);
+        let windows = RestorePlan::restorable_time_ranges(&self.catalog);
         match windows.first().zip(windows.last()) {
             Some((first, last)) => {
                 format!("{} ({} to {})", self.id, Timestamp(*first.start()), Timestamp(*last.end()))

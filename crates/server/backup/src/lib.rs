@@ -19,7 +19,7 @@
 //! The command-line tool writes a [`OneOffBackup`], which has no log.
 //!
 //! # Invariants
-//! - Each store writes only to the folder of its own [`History`], so it cannot damage the backups
+//! - Each store writes only to the folder of its own [`BackupHistory`], so it cannot damage the backups
 //!   of another store.
 //! - Objects are written atomically, and only the [`LogWriterId`] record is ever overwritten. An
 //!   object's name describes its contents, so a single listing describes the whole archive.
@@ -47,13 +47,13 @@ mod tests;
 
 pub use archive::{Archive, BackupStorage};
 pub use catalog::Catalog;
-pub use directory::Directory;
+pub use directory::LocalDirectoryStorage;
 pub use entries::BackupEntry;
 pub use error::{Error, Result, Timestamp};
-pub use full::{BackupSchedule, PieceWriter, ShardSnapshotInfo, maintain_backups};
-pub use history::{History, LogWriterId};
-pub use log::{BackupSource, LogShipper, ShipOutcome, StreamRead, Watermark};
+pub use full::{BackupSchedule, FullBackupWriter, ShardSnapshotInfo, maintain_backups};
+pub use history::{BackupHistory, LogWriterId};
+pub use log::{BackupSource, LogShipper, LogShippingOutcome, StreamReadOutcome, Watermark};
 pub use names::{BackupAttempt, BackupSlotRange, FullBackup, LogPart};
 pub use one_off::OneOffBackup;
-pub use pipe::{PipedStorage, serve};
+pub use pipe::{PipedStorage, serve_storage_requests};
 pub use plan::{RestorePlan, RestorePoint};

@@ -3,16 +3,17 @@
 //! The archive itself is the only record of progress. After a failover, the new leader lists the
 //! archive and resumes after the last log part it finds.
 
-use aryavarth_topology::Position;
+use aryavarth_topology::ChangeStreamPosition;
 
-use crate::names::{SHARD_OF_FUNCTIONS, functions_name};
+use crate::names::{FUNCTION_BACKUP_SHARD, functions_object_name};
 use crate::{
-    Archive, BackupEntry, BackupSlotRange, Error, LogPart, PieceWriter, Result, ShardSnapshotInfo,
+    Archive, BackupEntry, BackupSlotRange, Error, FullBackupWriter, LogPart, Result,
+    ShardSnapshotInfo,
 };
 
 /// The position at which the change stream begins for a shard that was created by a split.
-pub(crate) const ORIGIN: Position = Position { time: 0, number: 1 };
-/// Limits how many times one `ship` call reads the change stream while the system clock is earlier
+pub(crate) const ORIGIN: ChangeStreamPosition = ChangeStreamPosition { time: 0, number: 1 };
+/// Limits how many times one `upload_changes` call reads the change stream while the system clock is earlier
 /// than the newest timestamp in the backup.
 const MAX_READS_AFTER_CLOCK_JUMP: usize = 256;
 
@@ -22,13 +23,13 @@ pub trait BackupSource {
     /// Waits until all changes made so far are readable, and returns a watermark that covers them.
     fn mark(&self) -> Result<Watermark>;
     /// Reads the next group of durable changes that follow position `after`.
-    fn read(&self, after: Position) -> Result<StreamRead>;
+    fn read(&self, after: ChangeStreamPosition) -> Result<StreamReadOutcome>;
     /// Returns an encoded command that replaces all function libraries with the ones currently
     /// loaded.
     fn functions(&self) -> Result<Vec<u8>>;
     /// Writes a point-in-time snapshot of the shard to `pieces`, as commands that recreate every
     /// key.
-    fn copy(&self, pieces: &mut PieceWriter<'_>) -> Result<ShardSnapshotInfo>;
+    fn copy(&self, pieces: &mut FullBackupWriter<'_>) -> Result<ShardSnapshotInfo>;
 }
 
 pub struct Watermark {
@@ -37,15 +38,15 @@ pub struct Watermark {
     pub slots: BackupSlotRange,
 }
 
-pub enum StreamRead {
+pub enum StreamReadOutcome {
     /// The next changes in the stream, or an empty list if the reader has caught up.
     Changes(Vec<BackupEntry>),
     /// The stream has a gap, because the next changes were never recorded or are no longer
     /// retained.
-    Lost { resumes_after: Position },
+    Lost { resumes_after: ChangeStreamPosition },
 }
 
-pub struct ShipOutcome {
+pub struct LogShippingOutcome {
     /// The time, in Unix milliseconds, up to which changes have been archived.
     pub until: u64,
     /// Whether a new full backup is needed, because the log skipped changes or the shard was split.
@@ -62,13 +63,17 @@ pub struct LogShipper {
 
 impl LogShipper {
     pub fn resume(archive: &Archive, shard: u16) -> Result<LogShipper> {
-        let newest = archive.shard_catalog(shard)?.log(shard).last().copied();
+        let newest = archive.load_shard_catalog(shard)?.log_parts(shard).last().copied();
         Ok(LogShipper { newest, functions: Vec::new() })
     }
 
     /// Uploads all changes made so far, always writing at least one log part. The call is safe to
     /// retry after an error.
-    pub fn ship(&mut self, archive: &Archive, shard: &dyn BackupSource) -> Result<ShipOutcome> {
+    pub fn upload_changes(
+        &mut self,
+        archive: &Archive,
+        shard: &dyn BackupSource,
+    ) -> Result<LogShippingOutcome> {
         let Watermark { time, slots } = shard.mark()?;
         // Shards are never merged, so a shard that has gained slots cannot be the one that wrote
         // this log.
@@ -90,7 +95,7 @@ impl LogShipper {
             |part: LogPart| LogPart { until: time.min(part.last.time.saturating_sub(1)), ..part };
         loop {
             match shard.read(part.last)? {
-                StreamRead::Changes(entries) => {
+                StreamReadOutcome::Changes(entries) => {
                     let Some(last) = entries.last().map(|entry| entry.position) else { break };
                     if bytes.len() >= archive.object_size {
                         self.put(archive, cut(part), std::mem::take(&mut bytes))?;
@@ -105,10 +110,10 @@ impl LogShipper {
                         break;
                     }
                 }
-                StreamRead::Lost { resumes_after } if resumes_after <= part.last => {
+                StreamReadOutcome::Lost { resumes_after } if resumes_after <= part.last => {
                     return Err(Error::Diverged(part.shard));
                 }
-                StreamRead::Lost { resumes_after } => {
+                StreamReadOutcome::Lost { resumes_after } => {
                     if !part.is_empty() {
                         self.put(archive, cut(part), std::mem::take(&mut bytes))?;
                     }
@@ -119,18 +124,18 @@ impl LogShipper {
         if let Some(before_step) = before_step {
             part.until = before_step.max(part.last.time);
         }
-        if part.shard == SHARD_OF_FUNCTIONS {
+        if part.shard == FUNCTION_BACKUP_SHARD {
             self.put_functions(archive, shard.functions()?, part.until)?;
         }
         self.put(archive, part, bytes)?;
-        Ok(ShipOutcome { until: time, needs_full })
+        Ok(LogShippingOutcome { until: time, needs_full })
     }
 
     /// Archives the function libraries if they have changed. They need separate handling because a
     /// cluster stores them in its topology, so they appear in no change stream.
     fn put_functions(&mut self, archive: &Archive, command: Vec<u8>, time: u64) -> Result<()> {
         if command != self.functions {
-            archive.put(&functions_name(time), command.clone())?;
+            archive.put(&functions_object_name(time), command.clone())?;
             self.functions = command;
         }
         Ok(())

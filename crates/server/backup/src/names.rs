@@ -12,14 +12,14 @@
 
 use std::fmt;
 
-use aryavarth_topology::Position;
+use aryavarth_topology::ChangeStreamPosition;
 
 /// The shard whose leader backs up the function libraries. Shard 1 is used because it always
 /// exists.
-pub(crate) const SHARD_OF_FUNCTIONS: u16 = 1;
+pub(crate) const FUNCTION_BACKUP_SHARD: u16 = 1;
 
-pub(crate) fn functions_name(time: u64) -> String {
-    format!("shard-{SHARD_OF_FUNCTIONS}/functions/{time}")
+pub(crate) fn functions_object_name(time: u64) -> String {
+    format!("shard-{FUNCTION_BACKUP_SHARD}/functions/{time}")
 }
 
 /// An inclusive range of hash slots. Within one cluster, any two ranges are either disjoint or
@@ -35,8 +35,8 @@ pub struct BackupSlotRange {
 pub struct LogPart {
     pub shard: u16,
     /// The stream position immediately before the first change in this log part.
-    pub after: Position,
-    pub last: Position,
+    pub after: ChangeStreamPosition,
+    pub last: ChangeStreamPosition,
     /// The time, in Unix milliseconds, up to which the log is complete. Every change after `last`
     /// has a greater timestamp, unless the clock has jumped backwards.
     pub until: u64,
@@ -59,7 +59,7 @@ pub struct FullBackup {
     pub attempt: BackupAttempt,
     /// Upper bound on the timestamps of the changes included in the backup, in Unix milliseconds.
     pub time: u64,
-    pub position: Position,
+    pub position: ChangeStreamPosition,
     pub slots: BackupSlotRange,
     pub pieces: u64,
 }
@@ -88,7 +88,10 @@ impl BackupSlotRange {
     }
 
     /// Returns the lowest slot in this range that is not covered by any of `ranges`.
-    pub fn first_uncovered(self, ranges: impl Iterator<Item = BackupSlotRange>) -> Option<u16> {
+    pub fn first_uncovered_slot(
+        self,
+        ranges: impl Iterator<Item = BackupSlotRange>,
+    ) -> Option<u16> {
         let mut ranges: Vec<BackupSlotRange> = ranges.collect();
         ranges.sort_by_key(|range| range.first);
         let pass = |next: u16, range: &BackupSlotRange| match range.first <= next {
@@ -119,7 +122,7 @@ impl LogPart {
 }
 
 impl BackupAttempt {
-    pub(crate) fn piece_name(&self, number: u64) -> String {
+    pub(crate) fn chunk_object_name(&self, number: u64) -> String {
         format!("shard-{}/piece/{}-{}_{number}", self.shard, self.began, self.random)
     }
 }
@@ -139,7 +142,7 @@ impl FullBackup {
 
 impl CompletionMarker {
     pub fn name(self) -> String {
-        format!("shard-{SHARD_OF_FUNCTIONS}/seal/{}_{}", self.time, self.fulls)
+        format!("shard-{FUNCTION_BACKUP_SHARD}/seal/{}_{}", self.time, self.fulls)
     }
 }
 
@@ -151,7 +154,7 @@ impl ObjectName {
         let shard = shard.parse().ok()?;
         let (kind, rest) = rest.split_once('/')?;
         let numbers: Option<Vec<u64>> = rest.split(['_', '-']).map(|it| it.parse().ok()).collect();
-        let at = |time, number| Position { time, number };
+        let at = |time, number| ChangeStreamPosition { time, number };
         let slots = |first: u64, last: u64| {
             Some(BackupSlotRange { first: first.try_into().ok()?, last: last.try_into().ok()? })
         };

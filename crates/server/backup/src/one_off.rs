@@ -7,7 +7,7 @@
 use std::hash::{BuildHasher, RandomState};
 
 use crate::names::CompletionMarker;
-use crate::{Archive, Catalog, Error, FullBackup, PieceWriter, Result, ShardSnapshotInfo};
+use crate::{Archive, Catalog, Error, FullBackup, FullBackupWriter, Result, ShardSnapshotInfo};
 
 /// A one-off backup in progress. Each one is stored as a separate history with a random id.
 pub struct OneOffBackup {
@@ -25,7 +25,7 @@ impl OneOffBackup {
             return Err(Error::NotEmpty);
         }
         Ok(OneOffBackup {
-            archive: root.history(&format!("{:016x}", RandomState::new().hash_one(0))),
+            archive: root.scoped_to_history(&format!("{:016x}", RandomState::new().hash_one(0))),
         })
     }
 
@@ -34,19 +34,19 @@ impl OneOffBackup {
         self.archive.folder.trim_end_matches('/')
     }
 
-    /// Starts an attempt to back up one shard. Call [`PieceWriter::complete`] to finish it.
-    pub fn begin_shard(&self, shard: u16, began: u64) -> PieceWriter<'_> {
-        PieceWriter::begin(&self.archive, shard, began)
+    /// Starts an attempt to back up one shard. Call [`FullBackupWriter::complete`] to finish it.
+    pub fn begin_shard(&self, shard: u16, began: u64) -> FullBackupWriter<'_> {
+        FullBackupWriter::begin(&self.archive, shard, began)
     }
 
     /// Deletes the objects left by failed attempts and writes the completion marker, which makes
     /// the backup restorable. Returns the backup's timestamp.
     pub fn seal(&self) -> Result<u64> {
-        let catalog = self.archive.catalog()?;
+        let catalog = self.archive.load_catalog()?;
         catalog
             .unfinished_attempts()
-            .try_for_each(|it| self.archive.remove_pieces(&catalog, it))?;
-        let fulls = catalog.covering_full_backups(u64::MAX)?;
+            .try_for_each(|it| self.archive.remove_backup_parts(&catalog, it))?;
+        let fulls = catalog.select_full_backups(u64::MAX)?;
         let seal = CompletionMarker {
             time: fulls.last().map_or(0, |it| it.time),
             fulls: fulls.len() as u64,
@@ -60,7 +60,7 @@ impl OneOffBackup {
     }
 }
 
-impl PieceWriter<'_> {
+impl FullBackupWriter<'_> {
     /// Completes the full backup by writing its last piece and then its manifest.
     pub fn complete(self, copied: ShardSnapshotInfo) -> Result<FullBackup> {
         let archive = self.archive;
@@ -82,7 +82,7 @@ impl Catalog {
     pub(crate) fn sealed_backups(&self) -> Result<(u64, Vec<FullBackup>)> {
         let seal = self.seal.ok_or(Error::Incomplete("it is running, or was interrupted"))?;
         let fulls =
-            self.covering_full_backups(u64::MAX).ok().filter(|it| it.len() as u64 == seal.fulls);
+            self.select_full_backups(u64::MAX).ok().filter(|it| it.len() as u64 == seal.fulls);
         Ok((seal.time, fulls.ok_or(Error::Incomplete("an object is missing"))?))
     }
 }

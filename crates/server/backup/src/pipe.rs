@@ -57,7 +57,7 @@ impl<R: Read + Send, W: Write + Send> BackupStorage for PipedStorage<R, W> {
 
 /// Serves requests from a [`PipedStorage`] until it closes the pipe. If the storage could not be
 /// opened, every request is answered with that error.
-pub fn serve(
+pub fn serve_storage_requests(
     storage: &Result<impl BackupStorage>,
     mut requests: impl Read,
     mut replies: impl Write,
@@ -105,18 +105,18 @@ fn receive(from: &mut impl Read) -> io::Result<Vec<u8>> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::Directory;
+    use crate::LocalDirectoryStorage;
 
     #[test]
     fn objects_and_errors_pass_through_pipes() {
         let root = tempfile::tempdir().unwrap();
-        let connect = |storage: Result<Directory>| {
+        let connect = |storage: Result<LocalDirectoryStorage>| {
             let requests = io::pipe().unwrap();
             let replies = io::pipe().unwrap();
-            std::thread::spawn(move || serve(&storage, requests.0, replies.1));
+            std::thread::spawn(move || serve_storage_requests(&storage, requests.0, replies.1));
             PipedStorage::new(replies.0, requests.1)
         };
-        let piped = connect(Ok(Directory(root.path().to_owned())));
+        let piped = connect(Ok(LocalDirectoryStorage(root.path().to_owned())));
         piped.put("a/long", vec![7; 1 << 20]).unwrap();
         piped.put("b/empty", Vec::new()).unwrap();
         assert_eq!(piped.get("a/long").unwrap(), Some(vec![7; 1 << 20]));

@@ -15,7 +15,7 @@
 use std::ops::RangeInclusive;
 use std::time::UNIX_EPOCH;
 
-use aryavarth_topology::Position;
+use aryavarth_topology::ChangeStreamPosition;
 
 use crate::log::ORIGIN;
 use crate::{Catalog, Error, FullBackup, LogPart, Result};
@@ -28,20 +28,20 @@ pub enum RestorePoint {
     /// Restore all changes up to and including this Unix timestamp, in milliseconds.
     Time(u64),
     /// Restore all batches that end at or before this position in the change stream.
-    Position(Position),
+    Position(ChangeStreamPosition),
 }
 
 #[derive(Debug)]
 pub struct RestorePlan {
     /// The change stream position at which replay stops, inclusive.
-    pub end: Position,
+    pub end: ChangeStreamPosition,
     pub(crate) steps: Vec<RestoreStep>,
 }
 
 #[derive(Debug)]
 pub(crate) enum RestoreStep {
     Full(FullBackup),
-    Log { after: Position, parts: Vec<LogPart> },
+    Log { after: ChangeStreamPosition, parts: Vec<LogPart> },
     Functions { time: u64 },
 }
 
@@ -49,7 +49,9 @@ impl RestorePoint {
     /// Parses a restore target: either a time such as `2026-12-21T10:15:00Z` or a stream position
     /// such as `1798265371204-3`.
     pub fn parse(text: &str) -> Result<RestorePoint> {
-        if let Some(position) = Position::parse(text.as_bytes()).filter(|_| text.contains('-')) {
+        if let Some(position) =
+            ChangeStreamPosition::parse(text.as_bytes()).filter(|_| text.contains('-'))
+        {
             return Ok(RestorePoint::Position(position));
         }
         let time =
@@ -70,7 +72,7 @@ impl RestorePlan {
             RestorePoint::End if catalog.is_one_off() => {
                 let (time, fulls) = catalog.sealed_backups()?;
                 let steps = fulls.into_iter().map(RestoreStep::Full).collect();
-                Ok(RestorePlan { end: Position { time, number: u64::MAX }, steps })
+                Ok(RestorePlan { end: ChangeStreamPosition { time, number: u64::MAX }, steps })
             }
             _ if catalog.is_one_off() => Err(Error::Until("this backup has only one moment")),
             RestorePoint::Time(time) => RestorePlan::at(catalog, time, time),
@@ -87,7 +89,7 @@ impl RestorePlan {
             }
             RestorePoint::End => {
                 let newest_full = catalog.fulls.last().ok_or(Error::NoFull)?.time;
-                let time = RestorePlan::restorable_windows(catalog)
+                let time = RestorePlan::restorable_time_ranges(catalog)
                     .last()
                     .map_or(newest_full, |it| *it.end());
                 let logs = catalog.logs.keys().filter_map(|shard| {
@@ -113,7 +115,7 @@ impl RestorePlan {
     fn at(catalog: &Catalog, full_time: u64, time: u64) -> Result<RestorePlan> {
         let mut steps = Vec::new();
         let mut newest_full = 0;
-        for full in catalog.covering_full_backups(full_time)? {
+        for full in catalog.select_full_backups(full_time)? {
             newest_full = full.time;
             steps.push(RestoreStep::Full(full));
             let parts = catalog.contiguous_log_parts(full.attempt.shard, full.position, time)?;
@@ -124,14 +126,14 @@ impl RestorePlan {
                 // Replay the log of a shard created by a split only if its slots are not covered
                 // yet. At the target time, the original shard may still have owned those slots.
                 if full.slots.contains(slots)
-                    && slots.first_uncovered(reached.iter().copied()).is_some()
+                    && slots.first_uncovered_slot(reached.iter().copied()).is_some()
                 {
                     let parts = catalog.contiguous_log_parts(*shard, ORIGIN, time)?;
                     reached.extend(parts.last().map(|part| part.slots));
                     steps.push(RestoreStep::Log { after: ORIGIN, parts });
                 }
             }
-            if let Some(slot) = full.slots.first_uncovered(reached.into_iter()) {
+            if let Some(slot) = full.slots.first_uncovered_slot(reached.into_iter()) {
                 return Err(Error::NoLog(slot));
             }
         }
@@ -139,12 +141,12 @@ impl RestorePlan {
         steps.extend(
             functions.filter(|it| **it >= newest_full).map(|&time| RestoreStep::Functions { time }),
         );
-        Ok(RestorePlan { end: Position { time, number: u64::MAX }, steps })
+        Ok(RestorePlan { end: ChangeStreamPosition { time, number: u64::MAX }, steps })
     }
 
     /// Returns the time ranges within which a point-in-time restore is possible, in ascending
     /// order.
-    pub fn restorable_windows(catalog: &Catalog) -> Vec<RangeInclusive<u64>> {
+    pub fn restorable_time_ranges(catalog: &Catalog) -> Vec<RangeInclusive<u64>> {
         if let Ok((time, _)) = catalog.sealed_backups() {
             return vec![time..=time];
         }

@@ -1,15 +1,15 @@
 //! Executes a restore plan by reading its backup objects in order.
 
-use aryavarth_topology::Position;
+use aryavarth_topology::ChangeStreamPosition;
 
-use crate::names::functions_name;
+use crate::names::functions_object_name;
 use crate::plan::RestoreStep;
 use crate::{Archive, BackupEntry, Error, LogPart, RestorePlan, Result};
 
 impl RestorePlan {
     /// Returns the [`ShardSnapshotInfo::settings`](crate::ShardSnapshotInfo::settings) that were
     /// saved with the plan's newest full backup.
-    pub fn settings(&self, archive: &Archive) -> Result<String> {
+    pub fn read_saved_settings(&self, archive: &Archive) -> Result<String> {
         let newest = self.steps.iter().rev().find_map(|step| match step {
             RestoreStep::Full(full) => Some(full.name()),
             RestoreStep::Log { .. } | RestoreStep::Functions { .. } => None,
@@ -33,7 +33,7 @@ impl RestorePlan {
                 RestoreStep::Full(full) => {
                     archive.get(&full.name())?;
                     for number in 0..full.pieces {
-                        read(archive, full.attempt.piece_name(number))?
+                        read(archive, full.attempt.chunk_object_name(number))?
                             .into_iter()
                             .try_for_each(&mut *run)?;
                     }
@@ -42,9 +42,9 @@ impl RestorePlan {
                     self.replay_log(archive, *after, parts, run)?
                 }
                 RestoreStep::Functions { time } => {
-                    let command = archive.get(&functions_name(*time))?;
+                    let command = archive.get(&functions_object_name(*time))?;
                     run(BackupEntry {
-                        position: Position::ZERO,
+                        position: ChangeStreamPosition::ZERO,
                         batch_end: 0,
                         database: 0,
                         command,
@@ -58,7 +58,7 @@ impl RestorePlan {
     fn replay_log<E: From<Error>>(
         &self,
         archive: &Archive,
-        mut after: Position,
+        mut after: ChangeStreamPosition,
         parts: &[LogPart],
         run: &mut dyn FnMut(BackupEntry) -> Result<(), E>,
     ) -> Result<(), E> {
@@ -73,7 +73,7 @@ impl RestorePlan {
                 return Err(Error::Gap { shard: part.shard, after }.into());
             }
             for entry in entries.into_iter().filter(|entry| entry.position > after) {
-                if (Position { number: entry.batch_end, ..entry.position }) > self.end {
+                if (ChangeStreamPosition { number: entry.batch_end, ..entry.position }) > self.end {
                     return Ok(());
                 }
                 run(entry)?;

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
-use aryavarth_topology::Position;
+use aryavarth_topology::ChangeStreamPosition;
 
 use crate::log::ORIGIN;
 use crate::*;
@@ -96,7 +96,7 @@ struct Cluster {
     /// Every committed change, paired with the number of its shard.
     changes: RefCell<Vec<(u16, BackupEntry)>>,
     /// If set, the change streams report all changes up to this position as lost.
-    lost: Cell<Option<Position>>,
+    lost: Cell<Option<ChangeStreamPosition>>,
 }
 
 struct Leader<'c>(&'c Cluster, u16);
@@ -107,7 +107,7 @@ impl Cluster {
         let time = self.now.get() + 5;
         for number in 1..=6 {
             let half = u16::from(number > 3);
-            let position = Position { time, number };
+            let position = ChangeStreamPosition { time, number };
             let batch_end = 3 + 3 * u64::from(half);
             let entry = BackupEntry {
                 position,
@@ -120,7 +120,7 @@ impl Cluster {
         self.now.set(time + 5);
     }
 
-    fn state(&self, end: Position) -> [Vec<Vec<u8>>; 2] {
+    fn state(&self, end: ChangeStreamPosition) -> [Vec<Vec<u8>>; 2] {
         let changes = self.changes.borrow();
         by_half(changes.iter().map(|(_, it)| it.clone()).filter(|it| it.position <= end).collect())
     }
@@ -130,8 +130,8 @@ impl Cluster {
     fn back_up(&self, archive: &Archive) -> Result<u64> {
         let leaders = (1..=1 + u16::from(self.is_split.get())).map(|shard| Leader(self, shard));
         for leader in leaders {
-            LogShipper::resume(archive, leader.1)?.ship(archive, &leader)?;
-            maintain_backups(archive, &archive.catalog()?, &leader, SCHEDULE, self.now.get())?;
+            LogShipper::resume(archive, leader.1)?.upload_changes(archive, &leader)?;
+            maintain_backups(archive, &archive.load_catalog()?, &leader, SCHEDULE, self.now.get())?;
         }
         Ok(self.now.get())
     }
@@ -166,16 +166,16 @@ impl BackupSource for Leader<'_> {
         Ok(Watermark { time: self.0.now.get(), slots: self.slots() })
     }
 
-    fn read(&self, after: Position) -> Result<StreamRead> {
+    fn read(&self, after: ChangeStreamPosition) -> Result<StreamReadOutcome> {
         Ok(match self.0.lost.get().filter(|lost| *lost > after) {
-            Some(resumes_after) => StreamRead::Lost { resumes_after },
-            None => StreamRead::Changes(
+            Some(resumes_after) => StreamReadOutcome::Lost { resumes_after },
+            None => StreamReadOutcome::Changes(
                 self.stream().into_iter().filter(|it| it.position > after).take(2).collect(),
             ),
         })
     }
 
-    fn copy(&self, pieces: &mut PieceWriter<'_>) -> Result<ShardSnapshotInfo> {
+    fn copy(&self, pieces: &mut FullBackupWriter<'_>) -> Result<ShardSnapshotInfo> {
         for (_, entry) in self.0.changes.borrow().iter() {
             if self.slots().contains(HALVES[usize::from(entry.database)]) {
                 pieces.add(entry.database, entry.command.clone())?;
@@ -199,7 +199,7 @@ fn by_half(entries: Vec<BackupEntry>) -> [Vec<Vec<u8>>; 2] {
 
 fn restored(archive: &Archive, until: RestorePoint) -> Result<[Vec<Vec<u8>>; 2]> {
     let mut entries = Vec::new();
-    RestorePlan::new(&archive.catalog()?, until)?.replay(archive, &mut |entry| {
+    RestorePlan::new(&archive.load_catalog()?, until)?.replay(archive, &mut |entry| {
         entries.push(entry);
         Ok(())
     })?;
@@ -211,10 +211,11 @@ fn restored(archive: &Archive, until: RestorePoint) -> Result<[Vec<Vec<u8>>; 2]>
 fn check_all_times(cluster: &Cluster, memory: &Memory) -> Vec<(u64, u64)> {
     let objects = memory.bucket().objects.clone();
     let archive = Memory(Arc::new(Mutex::new(Bucket { objects, ..Bucket::default() }))).archive();
-    let windows = RestorePlan::restorable_windows(&archive.catalog().unwrap());
+    let windows = RestorePlan::restorable_time_ranges(&archive.load_catalog().unwrap());
     for time in (0..=cluster.now.get() + 5).step_by(5) {
         let is_listed = windows.iter().any(|window| window.contains(&time));
-        let expected = is_listed.then(|| cluster.state(Position { time, number: u64::MAX }));
+        let expected =
+            is_listed.then(|| cluster.state(ChangeStreamPosition { time, number: u64::MAX }));
         assert_eq!(
             restored(&archive, RestorePoint::Time(time)).ok(),
             expected,
@@ -265,7 +266,7 @@ fn a_fault_at_any_call_loses_nothing() {
         for call in 1..=calls {
             let (memory, windows) = run(Some((call, fault)));
             assert!(matches!(windows[..], [(..=55, 100)]), "{fault:?} at {call}: {windows:?}");
-            assert_eq!(memory.archive().catalog().unwrap().unfinished_attempts().count(), 0);
+            assert_eq!(memory.archive().load_catalog().unwrap().unfinished_attempts().count(), 0);
         }
     }
 }
@@ -285,7 +286,7 @@ fn a_missing_or_corrupt_object_never_gives_wrong_data() {
     let (cluster, memory) = two_rounds();
     let objects = memory.bucket().objects.clone();
     let archive = memory.archive();
-    let expected = cluster.state(Position { time: 20, number: 0 });
+    let expected = cluster.state(ChangeStreamPosition { time: 20, number: 0 });
     let mut refused = 0;
     for (name, bytes) in objects.iter().filter(|(name, _)| *name != "source") {
         memory.bucket().objects.remove(name);
@@ -294,7 +295,11 @@ fn a_missing_or_corrupt_object_never_gives_wrong_data() {
             let mut flipped = bytes.clone();
             flipped[at] ^= 1;
             memory.bucket().objects.insert(name.clone(), flipped);
-            assert_eq!(archive.verify(&archive.catalog().unwrap()).unwrap().len(), 1, "{name}");
+            assert_eq!(
+                archive.verify(&archive.load_catalog().unwrap()).unwrap().len(),
+                1,
+                "{name}"
+            );
             match restored(&archive, RestorePoint::End) {
                 Ok(state) => assert_eq!(state, expected),
                 Err(_) => refused += 1,
@@ -310,11 +315,11 @@ fn a_gap_is_refused_and_followed_by_a_full_backup() {
     let (cluster, memory) = two_rounds();
     let archive = memory.archive();
     cluster.write();
-    cluster.lost.set(Some(Position { time: 25, number: 2 }));
+    cluster.lost.set(Some(ChangeStreamPosition { time: 25, number: 2 }));
     assert!(
         LogShipper::resume(&archive, 1)
             .unwrap()
-            .ship(&archive, &Leader(&cluster, 1))
+            .upload_changes(&archive, &Leader(&cluster, 1))
             .unwrap()
             .needs_full
     );
@@ -333,7 +338,7 @@ fn a_split_needs_the_log_of_the_new_shard_and_no_full_backup() {
     for (shard, end) in [(1, 20), (2, 30)] {
         LogShipper::resume(&archive, shard)
             .unwrap()
-            .ship(&archive, &Leader(&cluster, shard))
+            .upload_changes(&archive, &Leader(&cluster, shard))
             .unwrap();
         assert_eq!(check_all_times(&cluster, &memory), [(10, end)]);
     }
@@ -349,13 +354,20 @@ fn a_gap_after_a_split_ends_with_the_next_full_backups() {
     cluster.write();
     let archive = memory.archive();
     let parent = Leader(&cluster, 1);
-    assert!(LogShipper::resume(&archive, 1).unwrap().ship(&archive, &parent).unwrap().needs_full);
+    assert!(
+        LogShipper::resume(&archive, 1)
+            .unwrap()
+            .upload_changes(&archive, &parent)
+            .unwrap()
+            .needs_full
+    );
     // Only the new shard loses changes.
-    cluster.lost.set(Some(Position { time: 15, number: 5 }));
+    cluster.lost.set(Some(ChangeStreamPosition { time: 15, number: 5 }));
     let child = Leader(&cluster, 2);
-    LogShipper::resume(&archive, 2).unwrap().ship(&archive, &child).unwrap();
+    LogShipper::resume(&archive, 2).unwrap().upload_changes(&archive, &child).unwrap();
     for leader in [parent, child] {
-        maintain_backups(&archive, &archive.catalog().unwrap(), &leader, SCHEDULE, 20).unwrap();
+        maintain_backups(&archive, &archive.load_catalog().unwrap(), &leader, SCHEDULE, 20)
+            .unwrap();
     }
     assert_eq!(check_all_times(&cluster, &memory), [(10, 10), (20, 20)]);
 }
@@ -370,13 +382,13 @@ fn no_change_is_omitted_after_the_clock_steps_back() {
     cluster.now.set(12);
     for first in [7, 13] {
         for number in first..first + 6 {
-            let position = Position { time: 25, number };
+            let position = ChangeStreamPosition { time: 25, number };
             let command = position.to_string().into();
             let entry = BackupEntry { position, batch_end: number, database: 0, command };
             cluster.changes.borrow_mut().push((1, entry));
         }
         cluster.back_up(&archive).unwrap();
-        let all = cluster.state(Position { time: 25, number: u64::MAX });
+        let all = cluster.state(ChangeStreamPosition { time: 25, number: u64::MAX });
         assert_eq!(restored(&archive, RestorePoint::End).unwrap(), all);
     }
 }
@@ -388,7 +400,7 @@ fn a_deposed_leader_repeats_no_change() {
     let mut logs = [(); 2].map(|()| LogShipper::resume(&archive, 1).unwrap());
     for turn in [0, 1, 0] {
         cluster.write();
-        logs[turn].ship(&archive, &Leader(&cluster, 1)).unwrap();
+        logs[turn].upload_changes(&archive, &Leader(&cluster, 1)).unwrap();
     }
     assert_eq!(check_all_times(&cluster, &memory), [(10, 50)]);
 }
@@ -398,7 +410,11 @@ fn a_position_never_cuts_a_batch() {
     let (cluster, memory) = two_rounds();
     for (asked, reached) in [("15-2", 0), ("15-3", 3), ("15-5", 3), ("15-6", 6)] {
         let state = restored(&memory.archive(), RestorePoint::parse(asked).unwrap()).unwrap();
-        assert_eq!(state, cluster.state(Position { time: 15, number: reached }), "{asked}");
+        assert_eq!(
+            state,
+            cluster.state(ChangeStreamPosition { time: 15, number: reached }),
+            "{asked}"
+        );
     }
     assert_eq!(RestorePoint::parse("1970-01-01T00:00:01.5Z").unwrap(), RestorePoint::Time(1500));
 }
@@ -411,7 +427,7 @@ fn an_idle_shard_adds_one_object() {
     let mut log = LogShipper::resume(&archive, 1).unwrap();
     for now in 21..30 {
         cluster.now.set(now);
-        log.ship(&archive, &Leader(&cluster, 1)).unwrap();
+        log.upload_changes(&archive, &Leader(&cluster, 1)).unwrap();
     }
     assert_eq!(memory.bucket().objects.len(), before + 1);
     assert_eq!(check_all_times(&cluster, &memory), [(10, 29)]);
@@ -423,15 +439,15 @@ fn a_history_is_never_guessed_and_never_pruned_by_another() {
     let old = Cluster::default();
     let new = Cluster::default();
     old.write();
-    old.back_up(&root.history("old")).unwrap();
+    old.back_up(&root.scoped_to_history("old")).unwrap();
     assert_eq!(root.select_history(None).unwrap().id, "old");
     for _ in 0..20 {
         new.write();
-        new.back_up(&root.history("new")).unwrap();
+        new.back_up(&root.scoped_to_history("new")).unwrap();
     }
     assert!(matches!(root.select_history(None), Err(Error::Ambiguous(all)) if all.len() == 2));
     let chosen = root.select_history(Some("old")).unwrap();
-    let end = Position { time: u64::MAX, number: 0 };
+    let end = ChangeStreamPosition { time: u64::MAX, number: 0 };
     assert_eq!(restored(&chosen.archive, RestorePoint::End).unwrap(), old.state(end));
 }
 
@@ -440,6 +456,9 @@ fn only_a_later_generation_takes_over_a_log() {
     let archive = Memory::default().archive();
     archive.set_writer(1, LogWriterId { generation: 5, process: 1 }).unwrap();
     for (generation, process, may) in [(3, 1, true), (6, 2, true), (5, 2, false), (4, 2, false)] {
-        assert_eq!(archive.check_writer(1, LogWriterId { generation, process }).is_ok(), may);
+        assert_eq!(
+            archive.check_no_competing_writer(1, LogWriterId { generation, process }).is_ok(),
+            may
+        );
     }
 }

@@ -36,8 +36,8 @@ pub use aryavarth_write_path::ClientId;
 pub use blocked::{BlockedFlag, UnblockReply};
 pub use message::{Publication, PushDelivery};
 use parking_lot::{Mutex, RwLock};
+use recent_buffers::BufferSizeHistory;
 pub use recent_buffers::BufferSizes;
-use recent_buffers::RecentBuffers;
 pub use subscriptions::{
     CachingPolicy, PushState, Subscription, SubscriptionKind, Subscriptions, TrackingMode,
 };
@@ -77,7 +77,7 @@ impl ConnectionOrigin {
 
     /// Returns whether a setting such as `enable-debug-command`, when set to `value`, grants access
     /// to this client.
-    pub fn is_enabled_by(&self, value: EnabledFor) -> bool {
+    pub fn is_allowed_by(&self, value: EnabledFor) -> bool {
         value == EnabledFor::All || value == EnabledFor::Local && self.is_local()
     }
 
@@ -234,7 +234,7 @@ impl Client {
 
     /// Returns the time elapsed since the client connected.
     pub fn age(&self) -> Duration {
-        clock::monotonic().saturating_sub(self.since)
+        clock::monotonic_now().saturating_sub(self.since)
     }
 
     pub fn names(&self) -> impl Deref<Target = ClientNames> {
@@ -242,7 +242,7 @@ impl Client {
     }
 
     /// Applies `change` to the client's names and updates the memory accounted for them.
-    pub fn set_names(&self, change: impl FnOnce(&mut ClientNames)) {
+    pub fn update_names(&self, change: impl FnOnce(&mut ClientNames)) {
         let mut names = self.names.lock();
         change(&mut names);
         let ClientNames { name, library, library_version, user } = &*names;
@@ -261,7 +261,7 @@ impl Client {
     /// Returns the time elapsed since the client was last active.
     pub fn idle_time(&self) -> Duration {
         let last = Duration::from_millis(self.last_active.load(Ordering::Relaxed));
-        clock::monotonic().saturating_sub(last)
+        clock::monotonic_now().saturating_sub(last)
     }
 
     /// Records that the client was active at `now`, which resets its idle time.
@@ -287,8 +287,8 @@ impl Client {
         self.sent.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
-    pub fn traffic(&self) -> Traffic {
-        Traffic {
+    pub fn traffic(&self) -> TrafficStats {
+        TrafficStats {
             received: self.received.load(Ordering::Relaxed),
             sent: self.sent.load(Ordering::Relaxed),
         }
@@ -381,7 +381,7 @@ impl Client {
         self.is_replica.load(Ordering::Relaxed)
     }
 
-    pub fn become_replica(&self) {
+    pub fn mark_as_replica(&self) {
         self.is_replica.store(true, Ordering::Relaxed);
     }
 
@@ -408,13 +408,13 @@ impl Client {
     }
 
     /// Returns whether `hash` matches the ACL rules that this client last set for its own user.
-    pub fn authored_acl_rules(&self, hash: u64) -> bool {
+    pub fn has_authored_acl_rules(&self, hash: u64) -> bool {
         self.own_rules.load(Ordering::Acquire) == hash
     }
 
     /// Clears the connection name and the per-client options, as required by `RESET`.
     pub(crate) fn reset(&self) {
-        self.set_names(|names| names.name.clear());
+        self.update_names(|names| names.name.clear());
         self.allow_eviction();
         self.flags.clear_cluster_awareness();
         self.flags.no_touch.store(false, Ordering::Relaxed);
@@ -471,7 +471,7 @@ pub struct Clients {
     totals: [AtomicU64; ConnectionEvent::COUNT],
     /// Traffic totals of disconnected clients. Only updated while `by_id` is locked.
     gone: ClosedClientTraffic,
-    recent_buffers: Mutex<RecentBuffers>,
+    recent_buffers: Mutex<BufferSizeHistory>,
 }
 
 #[derive(Debug, Default)]
@@ -481,7 +481,7 @@ struct ClosedClientTraffic {
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Traffic {
+pub struct TrafficStats {
     pub received: u64,
     pub sent: u64,
 }
@@ -505,7 +505,7 @@ impl Clients {
             let first = choice.node.map_or(0, |node| node.0 << CLIENT_ID_BITS);
             ClientId(first + self.last_id.fetch_add(1, Ordering::Relaxed) + 1)
         });
-        let now = clock::monotonic();
+        let now = clock::monotonic_now();
         let client = Arc::new(Client {
             id,
             origin,
@@ -565,9 +565,9 @@ impl Clients {
     }
 
     /// Returns the total traffic of all clients, including those that have disconnected.
-    pub fn traffic(&self) -> Traffic {
+    pub fn traffic(&self) -> TrafficStats {
         let by_id = self.by_id.read();
-        let mut sum = Traffic {
+        let mut sum = TrafficStats {
             received: self.gone.received.load(Ordering::Relaxed),
             sent: self.gone.sent.load(Ordering::Relaxed),
         };
@@ -583,14 +583,14 @@ impl Clients {
     }
 
     /// Records the largest buffers that a worker has found among its clients.
-    pub fn record_buffers(&self, now: Duration, largest: BufferSizes) {
+    pub fn record_peak_buffer_sizes(&self, now: Duration, largest: BufferSizes) {
         self.recent_buffers.lock().record(now, largest);
     }
 
     /// Returns the largest input and output buffer sizes of any client, now or within the last few
     /// seconds.
-    pub fn largest_recent_buffers(&self) -> BufferSizes {
-        let recent = self.recent_buffers.lock().largest(clock::monotonic());
+    pub fn recent_peak_buffer_sizes(&self) -> BufferSizes {
+        let recent = self.recent_buffers.lock().peak_sizes(clock::monotonic_now());
         self.by_id
             .read()
             .values()
@@ -599,7 +599,7 @@ impl Clients {
     }
 
     #[inline]
-    pub fn pause(&self) -> &pause::ClientPause {
+    pub fn pause_state(&self) -> &pause::ClientPause {
         &self.pause
     }
 

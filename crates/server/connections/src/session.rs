@@ -25,9 +25,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use aryavarth_acl::{DelayedError, Login};
+use aryavarth_acl::{Login, LoginErrorDelay};
 use aryavarth_keyspace::fieldsets::{Fieldset, Fieldsets};
-use aryavarth_keyspace::{Caller, ReadFrom, RequestOrigin};
+use aryavarth_keyspace::{CallerState, ReadPreference, RequestOrigin};
 use aryavarth_resp::Protocol;
 use aryavarth_topology::Database;
 use aryavarth_write_path::WatchFlag;
@@ -35,7 +35,7 @@ use aryavarth_write_path::WatchFlag;
 use self::key_wait::BlockedOnKeys;
 use self::leader::LeaderBinding;
 pub use self::replica::ReplconfOptions;
-pub use self::request::{ReplyMode, SavedReplyMode, ScriptCall};
+pub use self::request::{ReplyMode, SavedReplyMode, SavedRequestOrigin};
 pub use self::transaction::Transaction;
 use self::waiting::CommandWaitState;
 use self::watched_keys::WatchedKeys;
@@ -56,7 +56,7 @@ pub struct Session {
     /// The ACL user as which commands run.
     login: Login,
     login_state: LoginState,
-    login_error: DelayedError,
+    login_error: LoginErrorDelay,
     /// The monotonic time at which the client connected or was logged out by `RESET`.
     since: Duration,
     sender: RequestOrigin,
@@ -64,7 +64,7 @@ pub struct Session {
     /// The selected database.
     database: Database,
     replies: ReplyMode,
-    reads: ReadFrom,
+    reads: ReadPreference,
     /// The open transaction, between `MULTI` and `EXEC`.
     transaction: Option<Transaction>,
     watched: WatchedKeys,
@@ -74,7 +74,7 @@ pub struct Session {
     /// messages.
     receiver: Option<Box<PushState>>,
     /// Set while the session's state is lent to a transaction running on another thread.
-    loan: Option<loan::SessionLoan>,
+    loan: Option<loan::SharedSessionHandle>,
     /// The state to restore on rollback, set while running a transaction that may modify the
     /// session.
     savepoint: Option<Box<savepoint::Savepoint>>,
@@ -117,19 +117,19 @@ pub struct Session {
 impl Session {
     pub fn new(client: Arc<Client>, login: Login) -> Session {
         let login_state =
-            if login.needs_no_authentication() { LoginState::Done } else { LoginState::Needed };
-        client.set_names(|names| names.user = user_name(&login));
+            if login.is_auth_optional() { LoginState::Done } else { LoginState::Needed };
+        client.update_names(|names| names.user = user_name(&login));
         Session {
             since: client.since,
             client,
             login,
             login_state,
-            login_error: DelayedError::default(),
+            login_error: LoginErrorDelay::default(),
             sender: RequestOrigin::Client,
             protocol: Protocol::Two,
             database: Database::FIRST,
             replies: ReplyMode::On,
-            reads: ReadFrom::default(),
+            reads: ReadPreference::default(),
             transaction: None,
             watched: WatchedKeys::default(),
             watch_flag: WatchFlag::default(),
@@ -178,7 +178,7 @@ impl Session {
 
     /// Returns which replicas may serve this session's reads.
     #[inline]
-    pub fn read_preference(&self) -> ReadFrom {
+    pub fn read_preference(&self) -> ReadPreference {
         self.reads
     }
 
@@ -194,9 +194,9 @@ impl Session {
 
     /// Returns the part of the session that data type commands are allowed to access.
     #[inline]
-    pub fn caller(&mut self) -> Caller<'_> {
-        let tracking = self.tracking();
-        Caller {
+    pub fn caller_context(&mut self) -> CallerState<'_> {
+        let tracking = self.tracking_mode();
+        CallerState {
             login: &self.login,
             sender: self.sender,
             reads: &self.reads,
@@ -216,12 +216,12 @@ impl Session {
     /// in yet.
     pub fn configure_for_console(&mut self, login: Option<(Login, Database)>) {
         // Read from the leader so that the console always sees its own writes.
-        (self.is_console, self.reads) = (true, ReadFrom::Leader);
+        (self.is_console, self.reads) = (true, ReadPreference::Leader);
         self.client.flags.mark_cluster_aware();
-        self.client.set_names(|names| names.name = "console".to_owned());
+        self.client.update_names(|names| names.name = "console".to_owned());
         if let Some((login, database)) = login {
             self.log_in(login);
-            self.select(database);
+            self.select_database(database);
         }
     }
 
@@ -241,18 +241,18 @@ impl Session {
         }
         self.login_state = LoginState::Done;
         self.set_protocol(protocol);
-        self.select(database);
+        self.select_database(database);
     }
 
     /// Selects the database for subsequent commands.
-    pub fn select(&mut self, database: Database) {
+    pub fn select_database(&mut self, database: Database) {
         self.database = database;
         self.client.database.store(database.0, Ordering::Relaxed);
     }
 
     pub fn set_protocol(&mut self, protocol: Protocol) {
         self.protocol = protocol;
-        self.client.protocol.store(protocol.number() as u64, Ordering::Relaxed);
+        self.client.protocol.store(protocol.version_number() as u64, Ordering::Relaxed);
     }
 
     /// Returns the memory, in bytes, that the session holds between commands.
@@ -269,7 +269,7 @@ impl Session {
     }
 
     /// Sets which replicas may serve this session's reads.
-    pub fn set_read_preference(&mut self, replicas: ReadFrom) {
+    pub fn set_read_preference(&mut self, replicas: ReadPreference) {
         self.reads = replicas;
     }
 
@@ -290,11 +290,11 @@ impl Session {
     pub fn reset(&mut self, default_login: Login) {
         self.log_out(default_login);
         self.set_protocol(Protocol::Two);
-        self.select(Database::FIRST);
+        self.select_database(Database::FIRST);
         if self.replies != ReplyMode::Skip {
             self.replies = ReplyMode::On;
         }
-        self.reads = ReadFrom::Leader;
+        self.reads = ReadPreference::Leader;
         self.fieldsets.clear();
         self.dump = None;
         self.staging = None;

@@ -19,9 +19,9 @@ mod rates;
 mod redact;
 mod waits;
 
+use rates::RateSampler;
 pub use rates::Rates;
-use rates::Sampler;
-pub use redact::redacted;
+pub use redact::redacted_argument;
 pub use waits::{TimedRequest, TimedRequestKind};
 
 use busy_keys::{HotKey, KeyCounters};
@@ -162,7 +162,7 @@ impl WorkerStats {
     #[inline]
     pub fn record_call(&self, id: CommandId, took: Duration, outcome: CommandOutcome) {
         add_unshared(&self.ran, 1);
-        self.command(id).record_call(took, outcome);
+        self.command_stats(id).record_call(took, outcome);
     }
 
     /// Counts a request that has to wait for a disk read.
@@ -217,7 +217,7 @@ impl WorkerStats {
     }
 
     #[inline]
-    pub fn command(&self, id: CommandId) -> &CommandStats {
+    pub fn command_stats(&self, id: CommandId) -> &CommandStats {
         &self.commands[id.index()]
     }
 
@@ -243,7 +243,7 @@ impl WorkerStats {
 
     /// Returns the counters for keyspace hits and misses.
     #[inline]
-    pub fn lookups(&self) -> &LookupCounters {
+    pub fn lookup_counters(&self) -> &LookupCounters {
         &self.lookups
     }
 }
@@ -285,7 +285,7 @@ impl ReplicationStats {
 pub struct Stats {
     workers: Vec<WorkerStats>,
     replication: Arc<ReplicationStats>,
-    sampler: Mutex<Sampler>,
+    sampler: Mutex<RateSampler>,
     /// The total number of expired keys when the statistics were last reset.
     expired_before: AtomicU64,
 }
@@ -331,14 +331,14 @@ impl Stats {
         &self.replication
     }
 
-    pub fn totals(&self, id: CommandId) -> CommandTotals {
+    pub fn command_totals(&self, id: CommandId) -> CommandTotals {
         let mut totals = CommandTotals {
             buckets: vec![0; aryavarth_write_path::metrics::BUCKETS],
             ..Default::default()
         };
         for worker in &self.workers {
-            let command = worker.command(id);
-            for (sum, count) in totals.buckets.iter_mut().zip(command.nanos.counts()) {
+            let command = worker.command_stats(id);
+            for (sum, count) in totals.buckets.iter_mut().zip(command.nanos.bucket_counts()) {
                 *sum += count;
                 totals.calls += count;
             }
@@ -353,12 +353,12 @@ impl Stats {
     /// read.
     pub fn reply_latencies(&self, kind: TimedRequestKind) -> Histogram {
         let sum = Histogram::default();
-        self.workers.iter().for_each(|worker| sum.add(worker.waits(kind)));
+        self.workers.iter().for_each(|worker| sum.merge(worker.waits(kind)));
         sum
     }
 
     /// Returns the number of answered requests that read or write data.
-    pub fn data_requests(&self) -> u64 {
+    pub fn data_request_count(&self) -> u64 {
         self.reply_latencies(TimedRequestKind::Read).count()
             + self.reply_latencies(TimedRequestKind::Write).count()
     }
@@ -399,7 +399,7 @@ impl Stats {
 
     /// Returns the number of keys that have expired since the last reset, given the lifetime total
     /// `all`.
-    pub fn expired_since_reset(&self, all: u64) -> u64 {
+    pub fn expired_keys_since_reset(&self, all: u64) -> u64 {
         all.saturating_sub(self.expired_before.load(Ordering::Relaxed))
     }
 
@@ -408,7 +408,7 @@ impl Stats {
         self.workers.iter().map(|worker| worker.unknown.load(Ordering::Relaxed)).sum()
     }
 
-    pub fn errors(&self) -> BTreeMap<String, u64> {
+    pub fn error_counts(&self) -> BTreeMap<String, u64> {
         let mut sums = BTreeMap::new();
         for worker in &self.workers {
             for (code, count) in &*worker.errors.lock() {
@@ -432,6 +432,6 @@ impl Stats {
             worker.errors.lock().clear();
         }
         self.replication.reset();
-        *self.sampler.lock() = Sampler::default();
+        *self.sampler.lock() = RateSampler::default();
     }
 }

@@ -15,7 +15,7 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use aryavarth_backup::{BackupStorage, Directory, Error, Result};
+use aryavarth_backup::{BackupStorage, Error, LocalDirectoryStorage, Result};
 use futures_util::TryStreamExt;
 use object_store::aws::AmazonS3Builder;
 use object_store::azure::MicrosoftAzureBuilder;
@@ -38,7 +38,7 @@ const ERROR_LENGTH: usize = 600;
 
 enum Backend {
     Bucket(Box<dyn ObjectStore>),
-    Directory(Directory),
+    Directory(LocalDirectoryStorage),
 }
 
 pub struct ObjectStorage {
@@ -62,7 +62,7 @@ impl ObjectStorage {
         let _ = rustls::crypto::ring::default_provider().install_default();
         let backend = match url.to_file_path() {
             Ok(path) if url.scheme() == "file" && path.is_dir() => {
-                Backend::Directory(Directory(path))
+                Backend::Directory(LocalDirectoryStorage(path))
             }
             _ if url.scheme() == "file" => return Err(Error::Url("no such directory".to_owned())),
             _ => Backend::Bucket(connect(&url).map_err(|error| Error::Url(describe(&error)))?),
@@ -96,9 +96,9 @@ impl ObjectStorage {
     /// system hangs.
     fn access<T: Send + 'static>(
         &self,
-        directory: &Directory,
+        directory: &LocalDirectoryStorage,
         name: &str,
-        access: impl FnOnce(&Directory, &str) -> Result<T> + Send + 'static,
+        access: impl FnOnce(&LocalDirectoryStorage, &str) -> Result<T> + Send + 'static,
     ) -> Result<T> {
         let directory = directory.clone();
         let name = name.to_owned();
@@ -144,7 +144,7 @@ impl BackupStorage for ObjectStorage {
 
     fn get(&self, name: &str) -> Result<Option<Vec<u8>>> {
         match &self.backend {
-            Backend::Directory(it) => self.access(it, name, Directory::get),
+            Backend::Directory(it) => self.access(it, name, LocalDirectoryStorage::get),
             Backend::Bucket(store) => {
                 let path = Path::from(name);
                 Ok(self.run(|| async { store.get(&path).await?.bytes().await })?.map(Vec::from))
@@ -154,7 +154,7 @@ impl BackupStorage for ObjectStorage {
 
     fn remove(&self, name: &str) -> Result<()> {
         match &self.backend {
-            Backend::Directory(it) => self.access(it, name, Directory::remove),
+            Backend::Directory(it) => self.access(it, name, LocalDirectoryStorage::remove),
             Backend::Bucket(store) => {
                 let path = Path::from(name);
                 self.run(|| store.delete(&path)).map(drop)
@@ -164,7 +164,7 @@ impl BackupStorage for ObjectStorage {
 
     fn list(&self, folder: &str) -> Result<Vec<String>> {
         match &self.backend {
-            Backend::Directory(it) => self.access(it, folder, Directory::list),
+            Backend::Directory(it) => self.access(it, folder, LocalDirectoryStorage::list),
             Backend::Bucket(store) => {
                 let folder = Path::from(folder);
                 let names = || store.list(Some(&folder)).map_ok(|it| it.location.to_string());

@@ -19,7 +19,7 @@ pub struct CgroupMemory {
 
 /// Returns the memory limit and usage of this process's cgroup, or `None` if no cgroup limits its
 /// memory.
-pub fn memory() -> Option<CgroupMemory> {
+pub fn read_cgroup_memory() -> Option<CgroupMemory> {
     memory_in(&read_proc_file("/proc/self/cgroup")?, Path::new("/sys/fs/cgroup"))
 }
 

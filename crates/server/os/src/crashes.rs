@@ -36,7 +36,7 @@ static PREPARED: OnceLock<Prepared> = OnceLock::new();
 ///
 /// # Errors
 /// Fails if the operating system refuses to install a handler.
-pub fn log_crashes(config: &Config) -> io::Result<()> {
+pub fn install_crash_handlers(config: &Config) -> io::Result<()> {
     let logfile = config.logfile.as_ref().map(|path| CString::new(path.as_os_str().as_bytes()));
     let lines = SIGNALS.map(|(signal, name)| {
         let message = format!("process crashed by {name}: please report it");

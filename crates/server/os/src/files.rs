@@ -26,7 +26,7 @@ impl Tmpfs {
     /// Returns the tmpfs that contains `path`, which need not exist yet, or `None` if the path is
     /// on another kind of file system.
     #[expect(clippy::disallowed_methods, reason = "the directory is opened only for statistics")]
-    pub fn containing(path: &Path) -> Option<Tmpfs> {
+    pub fn for_path(path: &Path) -> Option<Tmpfs> {
         let directory = File::open(path.ancestors().find(|path| path.is_dir())?).ok()?;
         is_on_tmpfs(&directory).then_some(Tmpfs { directory })
     }

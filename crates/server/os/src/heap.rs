@@ -12,7 +12,7 @@ const MAX_RETAINED_BYTES: u64 = 64 << 20;
 
 /// Limits the freed memory that the allocator retains, in proportion to the `usable_memory` of the
 /// process in bytes.
-pub fn limit_free_memory(usable_memory: u64) {
+pub fn limit_retained_memory(usable_memory: u64) {
     let kept = (usable_memory / RETENTION_DIVISOR).max(MIN_RETAINED_BYTES);
     if kept < MAX_RETAINED_BYTES {
         keep_at_most(kept as libc::c_int);

@@ -31,7 +31,7 @@ use tracing_subscriber::layer::{Layer, SubscriberExt};
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Registry, fmt, reload};
 
-pub use self::queue::{dropped_lines, flush, print_in_order};
+pub use self::queue::{dropped_lines, enqueue_print, flush};
 
 /// The prefix shared by the tracing targets of all Aryavarth crates.
 const OWN_TARGET_PREFIX: &str = "aryavarth";

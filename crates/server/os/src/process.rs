@@ -28,7 +28,7 @@ pub struct ResourceUsage {
 
 /// Lowers `maxclients` and `sentinel-maxclients` if necessary to fit within the open file limit.
 pub fn clamp_max_clients(config: &mut Config) {
-    let sentinel = u64::from(config.sentinel_connections());
+    let sentinel = u64::from(config.max_sentinel_connections());
     let wanted = u64::from(config.maxclients) + sentinel;
     let mut room = raise_open_file_limit(wanted);
     if room < wanted && sentinel > (room / 4).max(1) {
@@ -39,7 +39,7 @@ pub fn clamp_max_clients(config: &mut Config) {
             "sentinel-maxclients is lowered to fit the open file limit"
         );
     }
-    room = room.saturating_sub(u64::from(config.sentinel_connections())).max(1);
+    room = room.saturating_sub(u64::from(config.max_sentinel_connections())).max(1);
     if room < u64::from(config.maxclients) {
         tracing::warn!(
             wanted = config.maxclients,
@@ -128,17 +128,17 @@ pub fn thread_user_time() -> Duration {
 /// also covers address space reserved by stacks and the allocator.
 pub fn usable_memory() -> u64 {
     let addresses = address_space_limit().map(|limit| limit / 2);
-    let group = crate::control_group::memory().map(|group| group.limit);
+    let group = crate::control_group::read_cgroup_memory().map(|group| group.limit);
     let limits = [Some(system::total_memory()), group, addresses];
     limits.into_iter().flatten().filter(|limit| *limit > 0).min().unwrap_or(u64::MAX)
 }
 
 /// Returns how many more bytes the process could allocate if the page cache were reclaimed, or
 /// `None` if the operating system does not report this.
-pub fn memory_left() -> Option<u64> {
+pub fn remaining_memory() -> Option<u64> {
     // A large memory-mapped log needs many page tables, which count against the cgroup's limit.
     let tables = || read_memory_field("/proc/self/status", "VmPTE:");
-    let group = crate::control_group::memory();
+    let group = crate::control_group::read_cgroup_memory();
     let in_group = group.map(|group| group.limit.saturating_sub(group.used + tables()));
     in_group.into_iter().chain(system::available_memory()).min()
 }

@@ -78,7 +78,7 @@ pub struct KeepAlive {
 
 impl KeepAlive {
     /// Returns a keep-alive sender if the service manager expects keep-alives from this process.
-    pub fn if_requested() -> Option<KeepAlive> {
+    pub fn from_env() -> Option<KeepAlive> {
         let unsets_variables = false;
         let timeout = daemon::watchdog_enabled(unsets_variables).filter(|it| !it.is_zero())?;
         Some(KeepAlive { interval: timeout / KEEP_ALIVES_PER_TIMEOUT, due_at: Duration::ZERO })

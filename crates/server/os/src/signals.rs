@@ -16,7 +16,7 @@ pub enum Signal {
 }
 
 /// Spawns a thread that calls `handle_signal` for every signal received until the process exits.
-pub fn watch(handle_signal: impl Fn(Signal) + Send + 'static) -> io::Result<()> {
+pub fn spawn_signal_handler(handle_signal: impl Fn(Signal) + Send + 'static) -> io::Result<()> {
     let mut signals = Signals::new([SIGINT, SIGTERM, SIGHUP])?;
     std::thread::Builder::new().name("aryavarth-signals".to_owned()).spawn(move || {
         for signal in signals.forever() {

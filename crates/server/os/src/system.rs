@@ -31,7 +31,7 @@ pub fn os_description() -> String {
     parts.into_iter().filter(|part| !part.is_empty()).collect::<Vec<_>>().join(" ")
 }
 
-pub fn executable() -> PathBuf {
+pub fn executable_path() -> PathBuf {
     std::env::current_exe().unwrap_or_default()
 }
 

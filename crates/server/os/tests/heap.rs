@@ -5,12 +5,12 @@
 
 use std::hint::black_box;
 
-use aryavarth_os::heap::limit_free_memory;
+use aryavarth_os::heap::limit_retained_memory;
 use aryavarth_os::process::resident_memory;
 
 #[test]
 fn free_memory_is_returned_also_after_a_large_block() {
-    limit_free_memory(256 << 20);
+    limit_retained_memory(256 << 20);
     let before = resident_memory();
     let allocate = || {
         drop(black_box(vec![1_u8; 24 << 20]));

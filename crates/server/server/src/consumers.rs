@@ -86,13 +86,13 @@ fn run(server: &Arc<Server>, stream: &ChangeStream) {
     let mut waiting: Vec<ChangeConsumer> = Vec::new();
     let progress = Arc::<Progress>::default();
     let watched = Arc::downgrade(&progress);
-    let commit_polls = Data::commit_polls_of_this_thread();
+    let commit_polls = Data::commit_wait_heartbeat();
     server.watchdog.watch(Activity::Changes, move || {
         Some(watched.upgrade()?.sample()? + commit_polls.load(Ordering::Relaxed))
     });
     loop {
         progress.advance();
-        let is_last = server.data.shutdown().is_closing();
+        let is_last = server.data.shutdown_signal().is_closing();
         waiting.append(&mut server.consumers.0.lock());
         if !waiting.is_empty() {
             stream.news.wake_on_next_commit();
@@ -110,7 +110,7 @@ fn run(server: &Arc<Server>, stream: &ChangeStream) {
         if !waiting.is_empty() {
             std::thread::sleep(PAUSE);
         }
-        let now = clock::monotonic();
+        let now = clock::monotonic_now();
         let left = waiting.iter().filter_map(|it| Some(it.until?.saturating_sub(now)));
         stream.news.wait(left.fold(TICK, Duration::min));
     }
@@ -126,8 +126,8 @@ fn serve(server: &Arc<Server>, stream: &ChangeStream, consumer: &mut ChangeConsu
     if server.clients.get(consumer.recipient.client).is_none() {
         return Served::Answered;
     }
-    let is_over = consumer.until.is_some_and(|until| clock::monotonic() >= until)
-        || server.data.shutdown().is_closing();
+    let is_over = consumer.until.is_some_and(|until| clock::monotonic_now() >= until)
+        || server.data.shutdown_signal().is_closing();
     let page = match read(server.cluster.as_deref(), stream, &consumer.query).transpose() {
         Some(Ok(page)) if page.changes.is_empty() && !is_over => {
             consumer.query.start = ChangeQueryStart::After(page.position);
@@ -137,8 +137,8 @@ fn serve(server: &Arc<Server>, stream: &ChangeStream, consumer: &mut ChangeConsu
             return Served::Waiting;
         }
         Some(page) => page,
-        None => match commit_stream_head(&server.data, consumer.query.shard) {
-            Ok(_) if !server.data.shutdown().is_closing() => return Served::Waiting,
+        None => match initialize_change_stream(&server.data, consumer.query.shard) {
+            Ok(_) if !server.data.shutdown_signal().is_closing() => return Served::Waiting,
             begun => begun.and(Err(NOT_LED)),
         },
     };
@@ -177,7 +177,7 @@ fn read(
 ///
 /// Returns `false` without committing if all keys are locked, as they are during `SWAPDB`. In
 /// either case, a subsequent commit wakes the consumer thread.
-pub(crate) fn commit_stream_head(data: &Data, shard: ShardId) -> Result<bool, CommandError> {
+pub(crate) fn initialize_change_stream(data: &Data, shard: ShardId) -> Result<bool, CommandError> {
     let mut state = data.lock_queue(QueueId::from_shard(shard));
     if state.locks().are_all_keys_locked() {
         return Ok(false);

@@ -10,7 +10,7 @@ use aryavarth_keyspace::databases::OpenError;
 use aryavarth_node::NodeError;
 use aryavarth_settings::{ConfigError, SettingOrigin};
 
-use crate::tls::TlsProblem;
+use crate::tls::TlsConfigError;
 
 pub type Result<T> = std::result::Result<T, Error>;
 
@@ -86,8 +86,8 @@ impl From<ListenError> for Error {
     }
 }
 
-impl From<TlsProblem> for Error {
-    fn from(problem: TlsProblem) -> Error {
+impl From<TlsConfigError> for Error {
+    fn from(problem: TlsConfigError) -> Error {
         Error::Tls { path: problem.path, detail: problem.detail }
     }
 }

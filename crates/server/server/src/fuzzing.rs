@@ -35,15 +35,15 @@ pub use self::backup::backup;
 pub use self::data_files::{aof, rdb, replication};
 pub use self::json::json;
 pub use self::lua::lua;
-use self::parse::OutputEnding;
+use self::parse::TrailingOutput;
 pub use self::redis_conf::redis_conf;
-use self::script::{ClientTraffic, random};
+use self::script::{ClientTraffic, seeded_rng};
 pub use self::search::search;
 pub use self::tunnel::tunnel;
-use crate::server::{LogState, Server};
+use crate::server::{DurabilityState, Server};
 use crate::startup::{build_server, start_committer};
 use crate::tls::{self, Tls};
-use crate::worker::{IdleState, ManualWorker};
+use crate::worker::{IdleReason, ManualWorker};
 
 /// Protocol limits for the decoder, kept small so that fuzz inputs can reach them.
 const LIMITS: Limits = Limits { arguments: 40, bulk: 300, inline: 200, caller: LoginStatus::Known };
@@ -59,7 +59,7 @@ type Outcome = Result<usize, ProtocolError>;
 /// Panics if the two ways of decoding give different results.
 pub fn requests(bytes: &[u8]) -> usize {
     let (found, outcome) = whole(bytes, &LIMITS);
-    let mut random = random(bytes);
+    let mut random = seeded_rng(bytes);
     for most in [1, 16] {
         let pieces = in_pieces(bytes, || 1 + random.usize(..20), most);
         assert_eq!((&found, &outcome), (&pieces.0, &pieces.1), "{most} at once");
@@ -125,15 +125,15 @@ pub fn conversation(bytes: &[u8]) {
     let server = server();
     let mut connection = ManualWorker::new(&server).expect("the system has sockets");
     let committer = start_committer(&server).expect("the system has threads");
-    let mut idle_state = IdleState::Listening;
+    let mut idle_state = IdleReason::Listening;
     for chunk in script.chunks() {
         idle_state = connection.send(chunk);
-        if idle_state != IdleState::Listening {
+        if idle_state != IdleReason::Listening {
             break;
         }
     }
     let (output, end) = connection.finish();
-    let is_whole = idle_state == IdleState::Listening && end == IdleState::Closed;
+    let is_whole = idle_state == IdleReason::Listening && end == IdleReason::Closed;
     check_output(&script, &output, is_whole);
     // Stop any thread that a `WAIT` command has started.
     server.data.begin_closing();
@@ -141,8 +141,8 @@ pub fn conversation(bytes: &[u8]) {
 }
 
 /// Closes the store of a server, and checks that it is readable.
-fn stop(data: &Data, log: &LogState, committer: JoinHandle<()>) {
-    data.propose_all();
+fn stop(data: &Data, log: &DurabilityState, committer: JoinHandle<()>) {
+    data.propose_all_open_batches();
     log.sync_queue.stop();
     committer.join().expect("the committer does not panic");
     // Iterate only once, because scanning the nearly empty index dominates the run time.
@@ -157,9 +157,9 @@ fn stop(data: &Data, log: &LogState, committer: JoinHandle<()>) {
 /// Panics if a reply is not valid RESP.
 pub fn sentinel(bytes: &[u8]) -> usize {
     let replies = |password| {
-        let output = crate::sentinel::fuzzing::converse(bytes, password);
+        let output = crate::sentinel::fuzzing::fuzz_connection(bytes, password);
         let (replies, end) = parse::count_replies(&output);
-        assert_eq!(end, OutputEnding::Whole, "{}", output.escape_ascii());
+        assert_eq!(end, TrailingOutput::Whole, "{}", output.escape_ascii());
         replies
     };
     replies(None) + replies(Some("secret"))
@@ -185,11 +185,11 @@ fn server() -> Arc<Server> {
 fn check_output(script: &ClientTraffic, output: &[u8], is_whole: bool) {
     let shown = || (script.bytes.escape_ascii().to_string(), output.escape_ascii().to_string());
     let (replies, end) = parse::count_replies(output);
-    assert!(end != OutputEnding::Malformed, "no RESP: {:?}", shown());
+    assert!(end != TrailingOutput::Malformed, "no RESP: {:?}", shown());
     if !is_whole || script.has_unpredictable_reply_count() {
         return;
     }
-    assert!(end == OutputEnding::Whole, "the last reply is cut: {:?}", shown());
+    assert!(end == TrailingOutput::Whole, "the last reply is cut: {:?}", shown());
     let config = Config::default();
     let limits = Limits {
         arguments: config.max_arguments as usize,

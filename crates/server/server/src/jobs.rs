@@ -15,18 +15,20 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::thread::JoinHandle;
 
 use aryavarth_connections::clients::{ClientId, ConnectionEvent};
-use aryavarth_connections::net::{JobDone, WorkerHandle, WorkerMessage};
+use aryavarth_connections::net::{JobCompletion, WorkerHandle, WorkerMessage};
 use aryavarth_connections::session::Session;
 use aryavarth_connections::stats::{CommandOutcome, PendingCommandStats};
-use aryavarth_keyspace::error::{CommandError, CommandResult, DISCONNECTED, LONG_REPLY, NO_MEMORY};
+use aryavarth_keyspace::error::{
+    CommandError, CommandResult, DISCONNECTED, NO_MEMORY, REPLY_TOO_LONG,
+};
 use aryavarth_keyspace::{ClientFlags, Data, RequestOrigin};
 use aryavarth_node::tasks;
 use aryavarth_replication::{Activity, Watchdog};
 use aryavarth_resp::{Protocol, Reply};
 
 pub(crate) use self::fetches::PendingFetches;
-use self::open::{ActiveJobs, OpenJobGuard};
-pub use self::open::{JobClass, JobDescription, WritingJobs};
+use self::open::{ActiveJobGuard, ActiveJobs};
+pub use self::open::{JobClass, JobDescription, PendingWriteJobs};
 use self::pool::{Pool, PoolConfig, TaskOwner};
 use self::queued::{QueuedRequest, QueuedRequests};
 use crate::scripting::STACK_SIZE;
@@ -56,7 +58,7 @@ const STOPPING: CommandError =
 pub type Job = Box<dyn FnOnce(&Arc<Server>, &mut Reply<'_>) -> CommandResult + Send>;
 
 /// A closure to run on a pool thread.
-pub type Work = Box<dyn FnOnce(&Arc<Server>) + Send>;
+pub type PoolTask = Box<dyn FnOnce(&Arc<Server>) + Send>;
 
 /// The client that gets the reply of a job.
 pub(crate) struct ReplyRecipient {
@@ -75,7 +77,7 @@ struct ClientJob {
     unfinished: PendingCommandStats,
     /// The client's flags, present if the job should be cancelled when its connection closes.
     cancelled_by: Option<Arc<ClientFlags>>,
-    entry: OpenJobGuard,
+    entry: ActiveJobGuard,
     request: Option<QueuedRequest>,
 }
 
@@ -105,7 +107,7 @@ pub(crate) struct PreparedJob {
 }
 
 enum Task {
-    Work(Work),
+    Work(PoolTask),
     OfClient(Box<ClientJob>),
 }
 
@@ -122,7 +124,7 @@ impl Task {
     }
 }
 
-pub struct Jobs {
+pub struct JobScheduler {
     administration: Pool<Task>,
     long: Pool<Task>,
     scripts: Pool<Task>,
@@ -135,9 +137,9 @@ pub struct Jobs {
     queued: QueuedRequests,
 }
 
-impl Default for Jobs {
-    fn default() -> Jobs {
-        Jobs {
+impl Default for JobScheduler {
+    fn default() -> JobScheduler {
+        JobScheduler {
             administration: Pool::new(&ADMINISTRATION),
             long: Pool::new(&LONG),
             scripts: Pool::new(&SCRIPTS),
@@ -151,13 +153,13 @@ impl Default for Jobs {
     }
 }
 
-impl Jobs {
+impl JobScheduler {
     /// Starts the threads for long-running and background work. The other pools start threads on
     /// demand.
     pub fn start(&self, server: &Arc<Server>) -> std::io::Result<()> {
         self.server.get_or_init(|| Arc::downgrade(server));
-        self.long.start_shared(|| self.runner())?;
-        self.background.start_shared(|| self.runner())?;
+        self.long.spawn_shared_threads(|| self.runner())?;
+        self.background.spawn_shared_threads(|| self.runner())?;
         self.pools().into_iter().for_each(Pool::enable_thread_spawning);
         Ok(())
     }
@@ -171,7 +173,8 @@ impl Jobs {
     }
 
     fn pools(&self) -> [&Pool<Task>; 6] {
-        let Jobs { administration, long, scripts, searches, fetches, background, .. } = self;
+        let JobScheduler { administration, long, scripts, searches, fetches, background, .. } =
+            self;
         [administration, long, scripts, searches, fetches, background]
     }
 
@@ -186,15 +189,15 @@ impl Jobs {
     }
 
     /// Sends a task to `pool`, or to the pool for long-running work if `pool` has no thread. That
-    /// happens when spawning fails, and when workers serve clients before [`start`](Jobs::start).
+    /// happens when spawning fails, and when workers serve clients before [`start`](JobScheduler::start).
     fn send(&self, pool: &Pool<Task>, owner: TaskOwner, task: Task) {
         let pool = if pool.ensure_thread(|| self.runner()) { pool } else { &self.long };
-        pool.send(owner, task, || self.runner());
+        pool.submit(owner, task, || self.runner());
     }
 
     /// Returns the unfinished jobs that may write.
-    pub fn writing_jobs(&self) -> WritingJobs {
-        self.open.writing_jobs()
+    pub fn pending_write_jobs(&self) -> PendingWriteJobs {
+        self.open.pending_write_jobs()
     }
 
     /// Describes a client's queued or running job, or returns `None` if it has no job.
@@ -249,7 +252,7 @@ impl Jobs {
     }
 
     /// Runs long internal work without queueing it after users' jobs.
-    pub fn run_internal_job(&self, work: Work) {
+    pub fn run_internal_job(&self, work: PoolTask) {
         self.send(&self.administration, TaskOwner::Server, Task::Work(work));
     }
 
@@ -268,7 +271,7 @@ impl Jobs {
     fn refuse_waiting(&self, is_refused: impl Fn(&ClientJob) -> bool, error: &CommandError) {
         let is_removed = |task: &Task| matches!(task, Task::OfClient(job) if job.cancelled_by.is_some() && is_refused(job));
         for pool in [&self.long, &self.scripts, &self.searches] {
-            for task in pool.remove_waiting(is_removed) {
+            for task in pool.remove_waiting_tasks(is_removed) {
                 let Task::OfClient(job) = task else { continue };
                 self.refuse(job, error.clone());
             }
@@ -282,11 +285,11 @@ impl Jobs {
 
     /// Returns whether any search is waiting for a thread.
     pub fn has_waiting_searches(&self) -> bool {
-        self.searches.has_waiting()
+        self.searches.has_waiting_tasks()
     }
 
     /// Runs work that reads records from the disk.
-    fn fetch(&self, work: Work) {
+    fn fetch(&self, work: PoolTask) {
         self.send(&self.fetches, TaskOwner::Server, Task::Work(work));
     }
 
@@ -317,13 +320,14 @@ impl Jobs {
         let worker = Arc::clone(worker);
         tasks::spawn_on(runtime, async move {
             let reply = reply.await;
-            let done = JobDone { client, reply, depends: None, unfinished: None, may_retry: false };
+            let done =
+                JobCompletion { client, reply, depends: None, unfinished: None, may_retry: false };
             worker.send(WorkerMessage::Done(done));
         });
     }
 
-    pub fn run_in_background(&self, work: Work) {
-        self.background.send(TaskOwner::Server, Task::Work(work), || self.runner());
+    pub fn run_in_background(&self, work: PoolTask) {
+        self.background.submit(TaskOwner::Server, Task::Work(work), || self.runner());
     }
 
     /// Runs all queued work on the calling thread, for a server without threads.
@@ -359,7 +363,7 @@ impl ReplyRecipient {
         let mut may_retry = false;
         let mut reply = server
             .data
-            .reply(&mut bytes, self.protocol, self.sender)
+            .new_reply(&mut bytes, self.protocol, self.sender)
             .with_max_length(server.data.max_reply_len(self.sender));
         let mut outcome = job(server, &mut reply);
         let is_cut = reply.is_truncated();
@@ -367,7 +371,7 @@ impl ReplyRecipient {
         server.data.client_memory().release_reply_charge(&reply);
         let mut reply = bytes;
         if is_cut {
-            outcome = Err(LONG_REPLY);
+            outcome = Err(REPLY_TOO_LONG);
             if self.sender == RequestOrigin::Client && self.is_awaited {
                 // Disconnect the client for exceeding its output limit, as Redis does. A command
                 // that wrote has been rolled back instead.
@@ -380,11 +384,11 @@ impl ReplyRecipient {
                     .clients
                     .get(self.client)
                     .iter()
-                    .for_each(|client| server.workers.kill(client));
+                    .for_each(|client| server.workers.kill_client(client));
             }
         }
         if let Err(error) = outcome {
-            may_retry = error.may_retry();
+            may_retry = error.is_retryable();
             let text = error.to_string();
             server.stats.worker(self.worker).record_error(&text);
             server.record_error(self.sender, &error);
@@ -395,7 +399,7 @@ impl ReplyRecipient {
             Reply::new(&mut reply, self.protocol).error(&text);
         }
         let client = self.client;
-        let done = JobDone { client, reply, depends: None, unfinished, may_retry };
+        let done = JobCompletion { client, reply, depends: None, unfinished, may_retry };
         server.workers.all()[self.worker].send(WorkerMessage::Done(done));
     }
 }

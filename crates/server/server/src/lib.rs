@@ -69,5 +69,7 @@ pub use admin::{fetch_client_addresses, probe_health};
 pub use command::rename_commands;
 pub use error::{Error, Result};
 pub use server::Server;
-pub use startup::{RunningServer, serves_clients, start, start_node, start_node_on, start_on};
+pub use startup::{
+    RunningServer, has_started_serving, start, start_node, start_node_with_disk, start_with_disk,
+};
 pub use version::REDIS_VERSION;

@@ -14,7 +14,7 @@ use parking_lot::Mutex;
 use self::key_views::KeyViews;
 
 /// The serialized marker of a dataset replacement, as its header and its catalog.
-pub(crate) type MarkParts = (String, Arc<String>);
+pub(crate) type EncodedReplacementMarker = (String, Arc<String>);
 
 /// What clients may do with the data during a replacement.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -56,18 +56,18 @@ pub struct LoadingState {
     /// The dataset replacement that this server is currently loading data for.
     claimed: Mutex<Weak<StagedDataset>>,
     /// The replacement marker persisted in the store of a standalone server.
-    pub stored_mark: Mutex<Option<MarkParts>>,
+    pub stored_mark: Mutex<Option<EncodedReplacementMarker>>,
 }
 
 impl LoadingState {
     /// Returns whether clients get `-LOADING` for their reads.
     #[inline]
-    pub fn refuses_clients(&self) -> bool {
+    pub fn is_rejecting_clients(&self) -> bool {
         self.refuses_clients.load(Ordering::Relaxed)
     }
 
-    /// Returns the flag behind [`refuses_clients`](LoadingState::refuses_clients).
-    pub fn refusal_flag(&self) -> Arc<AtomicBool> {
+    /// Returns the flag behind [`is_rejecting_clients`](LoadingState::is_rejecting_clients).
+    pub fn reject_clients_flag(&self) -> Arc<AtomicBool> {
         Arc::clone(&self.refuses_clients)
     }
 
@@ -90,7 +90,7 @@ impl LoadingState {
         let mut access = self.access.lock();
         let old = *access;
         let new = current();
-        let new = if self.is_dataset_withheld() { ClientAccess::None } else { new };
+        let new = if self.is_serving_suspended() { ClientAccess::None } else { new };
         *access = new;
         if old == new {
             return false;
@@ -122,7 +122,7 @@ impl LoadingState {
     /// Makes clients get `-LOADING` after the next call to
     /// [`update_client_access`](LoadingState::update_client_access), regardless of the access level
     /// that it requests.
-    pub fn withhold_dataset(&self) {
+    pub fn suspend_serving_dataset(&self) {
         self.is_withheld.store(true, Ordering::Relaxed);
     }
 
@@ -130,13 +130,13 @@ impl LoadingState {
         self.is_withheld.store(false, Ordering::Relaxed);
     }
 
-    pub fn is_dataset_withheld(&self) -> bool {
+    pub fn is_serving_suspended(&self) -> bool {
         self.is_withheld.load(Ordering::Relaxed)
     }
 
     /// Reserves the staging databases. Returns `false` if another replacement on this server is
     /// using them.
-    pub fn claim_staging(&self, staging: &Arc<StagedDataset>) -> bool {
+    pub fn try_reserve_staging(&self, staging: &Arc<StagedDataset>) -> bool {
         let mut claimed = self.claimed.lock();
         let is_free = claimed.upgrade().is_none_or(|other| other.has_ended());
         if is_free {
@@ -147,7 +147,7 @@ impl LoadingState {
     }
 
     /// Returns the replacement that is using the staging databases, if any.
-    pub fn claimed_staging(&self) -> Option<Arc<StagedDataset>> {
+    pub fn active_staged_dataset(&self) -> Option<Arc<StagedDataset>> {
         self.claimed.lock().upgrade().filter(|staging| !staging.has_ended())
     }
 
@@ -164,7 +164,7 @@ impl LoadingState {
 
     fn activate(&self, total_bytes: u64) {
         self.reset(total_bytes);
-        self.began.store(clock::wall().as_secs(), Ordering::Relaxed);
+        self.began.store(clock::wall_clock_now().as_secs(), Ordering::Relaxed);
         self.is_active.store(true, Ordering::Relaxed);
     }
 
@@ -213,6 +213,6 @@ impl LoadingState {
 
     /// Returns the number of seconds since the load began.
     pub fn elapsed_seconds(&self) -> u64 {
-        clock::wall().as_secs().saturating_sub(self.began.load(Ordering::Relaxed))
+        clock::wall_clock_now().as_secs().saturating_sub(self.began.load(Ordering::Relaxed))
     }
 }

@@ -25,14 +25,14 @@ use aryavarth_base::heap::CountingAllocator;
 use aryavarth_diagnostics::arguments::{
     SecretValues, hide_secrets, original_arguments, version_option,
 };
-use aryavarth_diagnostics::command_line::quoted;
+use aryavarth_diagnostics::command_line::shell_quote;
 use aryavarth_diagnostics::exit::Exit;
 use aryavarth_diagnostics::failure::{
     Failure, OutputStyle, Result, print_to_stderr, report_usage_error, stderr_is_terminal,
 };
 use aryavarth_diagnostics::logical_backup;
 use aryavarth_node::{NodeError, StartupMode};
-use aryavarth_os::crashes::log_crashes;
+use aryavarth_os::crashes::install_crash_handlers;
 use aryavarth_os::logging::ConsoleStream;
 use aryavarth_os::panics::exit_on_panic;
 use aryavarth_os::signals::{self, Signal};
@@ -91,7 +91,7 @@ fn main() -> ExitCode {
 fn finish(outcome: Result<()>, style: OutputStyle) -> ExitCode {
     let code = outcome.as_ref().map_or_else(Failure::exit_code, |()| ExitCode::SUCCESS);
     if let Err(failure) = outcome {
-        logging::print_in_order(move || _ = failure.report(style));
+        logging::enqueue_print(move || _ = failure.report(style));
     }
     logging::flush();
     code
@@ -129,7 +129,7 @@ fn run(arguments: ServerArguments) -> Result<()> {
         ..ConfigSources::default()
     };
     if arguments.task == ServerTask::CheckHealth {
-        sources.remove_protection_requests();
+        sources.remove_security_env_vars();
     }
     let config = Config::load(&sources).map_err(|error| failure(error.into()))?;
     match arguments.task {
@@ -149,7 +149,7 @@ fn serve(
     console: ConsoleStream,
     announce: impl FnOnce(&RunningServer),
 ) -> Result<()> {
-    heap::limit_free_memory(process::usable_memory());
+    heap::limit_retained_memory(process::usable_memory());
     logical_backup::reject_backup_directory(&config.dir)?;
     let format = config.log_format;
     if let Some(path) = &config.logfile {
@@ -165,10 +165,10 @@ fn serve(
         tracing::warn!("`daemonize` ignored: it applies only under the name redis-server");
     }
     exit_on_panic(Exit::Panicked.code().into());
-    let started = log_crashes(&config).and_then(|()| watch_signals());
+    let started = install_crash_handlers(&config).and_then(|()| watch_signals());
     let started = started.map_err(|error| Failure::new(Exit::Io, error.to_string()))?;
     let running = start_node(config, sources, start).map_err(failure)?;
-    running.server().set_logging(logging);
+    running.server().set_log_level_handle(logging);
     started.set(running.server());
     #[cfg(feature = "simulation")]
     planted_panic::install_panic_trigger(running.server());
@@ -181,7 +181,7 @@ fn serve(
     running.wait().map_err(failure)?;
     if format == LogFormat::Text && stderr_is_terminal() {
         let text = format!("Stopped: {}.", server.shutdown_summary());
-        logging::print_in_order(move || print_to_stderr(&text));
+        logging::enqueue_print(move || print_to_stderr(&text));
     }
     Ok(())
 }
@@ -223,7 +223,7 @@ fn check_health(config: &Config) -> Result<()> {
     aryavarth_server::probe_health(address).map_err(failed)?;
     // Without an explicit `admin-address`, a server uses the next free port, so the response may
     // have come from a different server.
-    if config.origin_of("admin-address") != SettingOrigin::Default {
+    if config.setting_origin("admin-address") != SettingOrigin::Default {
         return Ok(());
     }
     let served = aryavarth_server::fetch_client_addresses(address).map_err(failed)?;
@@ -288,13 +288,13 @@ fn watch_signals() -> io::Result<Arc<Started>> {
     let started = Arc::<Started>::default();
     let known = Arc::clone(&started);
     let asked = Mutex::new(None::<(Instant, u64)>);
-    signals::watch(move |signal| {
-        if aryavarth_server::serves_clients() {
+    signals::spawn_signal_handler(move |signal| {
+        if aryavarth_server::has_started_serving() {
             known.server.wait();
         }
         let server = known.server.get().map(Weak::upgrade);
         let ends = signal != Signal::Reload;
-        let aborted = server.iter().flatten().next().map(|server| server.aborted_shutdowns());
+        let aborted = server.iter().flatten().next().map(|server| server.aborted_shutdown_count());
         let mut asked = asked.lock();
         // Forget an earlier signal if the shutdown that it triggered was aborted.
         asked.take_if(|(_, before)| aborted.is_some_and(|aborted| aborted != *before));
@@ -310,7 +310,7 @@ fn watch_signals() -> io::Result<Arc<Started>> {
             None => known.reload_later(),
             Some(Some(server)) => {
                 if ends {
-                    asked.get_or_insert_with(|| (Instant::now(), server.aborted_shutdowns()));
+                    asked.get_or_insert_with(|| (Instant::now(), server.aborted_shutdown_count()));
                 }
                 server.handle_signal(signal);
             }
@@ -340,18 +340,18 @@ fn greet(running: &RunningServer, console: ConsoleStream) {
            try         {}\n\
          Ctrl-C ends it.",
         config.dir.display(),
-        server.durability_text(),
+        server.describe_durability(),
         try_line(&config),
     );
     // Ignore write errors, because the output pipe may be closed.
-    logging::print_in_order(move || _ = writeln!(console.writer(), "{greeting}"));
+    logging::enqueue_print(move || _ = writeln!(console.writer(), "{greeting}"));
 }
 
 /// Returns an example command for the startup banner that connects to this server.
 fn try_line(config: &Config) -> String {
     let program = command_line();
     match (config.port, &config.unixsocket) {
-        (0, Some(path)) => format!("redis-cli -s {} set username john", quoted(path)),
+        (0, Some(path)) => format!("redis-cli -s {} set username john", shell_quote(path)),
         (0, None) => format!("{program} cli --tls --addr localhost:{}", config.tls_port),
         (port, _) => match reached_at(config, port) {
             usual if usual == SocketAddr::from((Ipv4Addr::LOCALHOST, 6379)) => {

@@ -140,7 +140,7 @@ impl BudgetPlanner {
         let room = MachineLimits { records: Some(records), log: measured.live_record_limit() };
         MemoryBudget {
             clients: measured.client_limit(),
-            files: measured.file_limit(),
+            files: measured.total_file_size_limit(),
             caches,
             room,
         }
@@ -167,14 +167,14 @@ impl MemoryMeasurement {
     pub fn measure_process() -> MemoryMeasurement {
         MemoryMeasurement {
             usable: process::usable_memory(),
-            left: process::memory_left(),
+            left: process::remaining_memory(),
             anonymous: process::anonymous_memory(),
             ..MemoryMeasurement::default()
         }
     }
 
     /// Returns the maximum total size of the in-memory files, as measured by [`FileUsage::total`].
-    pub fn file_limit(&self) -> u64 {
+    pub fn total_file_size_limit(&self) -> u64 {
         let Some(files) = self.files else { return u64::MAX };
         // Reserve an extra 50% of the index's size, which is needed to rebuild the index after a
         // crash.
@@ -196,7 +196,7 @@ impl MemoryMeasurement {
     fn live_records_fit_easily(&self) -> bool {
         let of_others = self.files.map_or(0, FileUsage::total).saturating_sub(self.log_in_memory());
         let needed = self.stats.live_bytes / 3 * 4 + self.stats.keys * CHECKPOINT_ENTRY;
-        of_others + needed + self.demand / 3 <= self.file_limit()
+        of_others + needed + self.demand / 3 <= self.total_file_size_limit()
     }
 
     /// Returns the bytes of the log that are in files in memory.
@@ -246,7 +246,7 @@ impl MemoryMeasurement {
         let Some(files) = self.files else {
             return Some(LogSizeLimit::Volume(capacity - capacity / GARBAGE_PART_OF_VOLUME));
         };
-        let memory_free = self.file_limit().saturating_sub(files.total());
+        let memory_free = self.total_file_size_limit().saturating_sub(files.total());
         if files.on_tmpfs.is_some() && memory_free > space.free + FAR.min(self.usable / 2) {
             // The tmpfs is much smaller than the available memory, so limit the log by its
             // capacity, as on a disk.
@@ -269,7 +269,7 @@ fn margin(usable: u64) -> u64 {
 /// Returns the bytes that a file outside of the store, such as an RDB file, may still take on a
 /// tmpfs.
 pub(crate) fn available_tmpfs_bytes() -> u64 {
-    let left = process::memory_left().unwrap_or(u64::MAX);
+    let left = process::remaining_memory().unwrap_or(u64::MAX);
     // Reduce the margin when memory is low, so that a small store can still be saved after other
     // programs have eaten into it.
     left.saturating_sub(margin(process::usable_memory()).min(MARGIN.max(left / 2)))

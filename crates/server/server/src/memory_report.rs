@@ -51,7 +51,7 @@ impl MemoryBreakdown {
         let of_replicas = of_replicas.min(connections);
         let backlog =
             if feed.replicas.is_empty() { feed.memory } else { feed.memory.min(feed.backlog_size) };
-        let catalog = server.catalog.last_known();
+        let catalog = server.catalog.cached_catalog();
         MemoryBreakdown {
             index: store.index_bytes,
             clients: (connections - of_replicas) as u64,
@@ -87,7 +87,8 @@ pub(crate) fn sample_peak_memory(server: &Server) {
 }
 
 fn sample_with(server: &Server, store: &Stats) {
-    let parts = MemoryBreakdown::measure(server, store, server.data.client_memory().take_peak());
+    let parts =
+        MemoryBreakdown::measure(server, store, server.data.client_memory().take_peak_bytes());
     server.peak_memory.0.fetch_max(parts.total(), Ordering::Relaxed);
 }
 
@@ -169,7 +170,7 @@ impl MemoryReport {
     }
 
     /// Returns the factor by which mapped files increase the resident memory.
-    pub fn mapped_ratio(&self) -> f64 {
+    pub fn mapped_memory_ratio(&self) -> f64 {
         ratio(self.resident, self.unreclaimable_bytes())
     }
 }

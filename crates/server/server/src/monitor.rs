@@ -56,11 +56,11 @@ impl PeriodicThread {
 /// Registers the committer's thread and its syncs with `watchdog`.
 fn watch_committer(watchdog: &Arc<Watchdog>, sync_queue: &Arc<SyncQueue>) {
     let listener = Arc::clone(watchdog);
-    sync_queue.report_sync_sizes_to(move |bytes| listener.allow_for_sync(bytes));
+    sync_queue.set_sync_size_listener(move |bytes| listener.extend_sync_time_limit(bytes));
     let queue = Arc::downgrade(sync_queue);
-    watchdog.watch(Activity::SyncThread, move || queue.upgrade()?.rounds().sample());
+    watchdog.watch(Activity::SyncThread, move || queue.upgrade()?.loop_progress().sample());
     let queue = Arc::downgrade(sync_queue);
-    watchdog.watch(Activity::Disk, move || queue.upgrade()?.running_sync().sample());
+    watchdog.watch(Activity::Disk, move || queue.upgrade()?.sync_progress().sample());
 }
 
 /// Registers the server's remaining progress counters and starts the thread that checks them. The
@@ -72,18 +72,20 @@ pub(crate) fn start(server: &Server) -> io::Result<PeriodicThread> {
     let watchdog = Arc::clone(&server.watchdog);
     server.jobs.register_with(&watchdog);
     let data = Arc::downgrade(&server.data);
-    watchdog.watch(Activity::Eviction, move || data.upgrade()?.awaited_eviction_steps());
+    watchdog.watch(Activity::Eviction, move || data.upgrade()?.write_stall_eviction_progress());
     match &server.cluster {
         Some(cluster) => watch_runtime(&watchdog, &cluster.runtime),
         None => watch_committer(&watchdog, &server.log.sync_queue),
     }
-    let keep_alive = KeepAlive::if_requested();
+    let keep_alive = KeepAlive::from_env();
     let interval = keep_alive.as_ref().map_or(CHECK_INTERVAL, KeepAlive::interval);
     PeriodicThread::start("aryavarth-watch", interval.min(CHECK_INTERVAL), move |sleep| {
         let mut keep_alive = keep_alive;
         while sleep() {
             watchdog.check();
-            if let Some(keep_alive) = keep_alive.as_mut().filter(|_| watchdog.stall().is_none()) {
+            if let Some(keep_alive) =
+                keep_alive.as_mut().filter(|_| watchdog.current_stall().is_none())
+            {
                 keep_alive.send_if_due();
             }
         }
@@ -122,7 +124,7 @@ pub(crate) fn start_disk_probe(server: &Arc<Server>) -> io::Result<PeriodicThrea
             if !is_wanted() {
                 continue;
             }
-            let _running = progress.begin();
+            let _running = progress.begin_operation();
             if let Err(error) = probe(&mut file, &directory) {
                 tracing::error!(%error, directory = %directory.display(), "disk failed a test write");
                 // A failed probe does not count as progress, so the watchdog sees the operation as
@@ -139,7 +141,7 @@ pub(crate) fn start_disk_probe(server: &Arc<Server>) -> io::Result<PeriodicThrea
 fn needs_probe(server: &Server) -> bool {
     // A cluster node always syncs, regardless of its durability setting.
     let syncs = server.cluster.is_some() || server.log.durability.get() != Durability::Os;
-    syncs && !server.data.is_fenced() && !server.transience.is_active()
+    syncs && !server.data.is_fenced() && !server.transience.is_transient()
 }
 
 /// Overwrites one block of `file` and syncs it. The file is created if necessary. It has no name,

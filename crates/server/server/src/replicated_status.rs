@@ -14,7 +14,7 @@ use serde_json::{Map, Value, json};
 /// Fails if the status cannot be represented as JSON.
 pub(crate) fn cluster_status(status: &ClusterStatus) -> serde_json::Result<Value> {
     let mut converted = serde_json::to_value(status)?;
-    let Some(data) = status.replicated_data() else { return Ok(converted) };
+    let Some(data) = status.replicated_shard_status() else { return Ok(converted) };
     for (index, node) in status.nodes.iter().enumerate() {
         let fields = &mut converted["nodes"][index];
         remove(fields, &["shards", "leads"]);

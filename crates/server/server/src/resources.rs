@@ -28,7 +28,7 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(600);
 /// Takes a first measurement and starts the monitoring thread, which also calls `sample` each time
 /// and runs until shutdown. This work is kept off the workers because shrinking the cache may evict
 /// many records.
-pub(crate) fn start(
+pub(crate) fn start_resource_monitor(
     data: Arc<Data>,
     files: Arc<MemoryFiles>,
     sample: impl Fn() + Send + 'static,
@@ -36,7 +36,7 @@ pub(crate) fn start(
     let mut watch = Watch { files, ..Watch::default() };
     watch.measure(&data);
     std::thread::Builder::new().name("aryavarth-memory".to_owned()).spawn(move || {
-        while !data.shutdown().is_requested_within(watch.interval(&data)) {
+        while !data.shutdown_signal().wait_timeout(watch.interval(&data)) {
             if watch.is_due(&data) {
                 sample();
                 watch.measure(&data);
@@ -65,22 +65,22 @@ struct Watch {
 
 impl Watch {
     fn interval(&self, data: &Data) -> Duration {
-        let is_near = self.room.records.is_some_and(|room| data.indexed_records() + NEAR > room);
+        let is_near = self.room.records.is_some_and(|room| data.index_entry_count() + NEAR > room);
         if is_near || self.room.is_in_memory() { SHORT_INTERVAL } else { INTERVAL }
     }
 
     /// Returns whether a new measurement is due. In-memory files compete with clients and the
     /// index, so they are measured more often while they are being written.
     fn is_due(&self, data: &Data) -> bool {
-        clock::monotonic() >= self.measured_at + INTERVAL
-            || self.room.is_in_memory() && self.measured_version != Some(data.last_version())
+        clock::monotonic_now() >= self.measured_at + INTERVAL
+            || self.room.is_in_memory() && self.measured_version != Some(data.last_sequence())
     }
 
     fn measure(&mut self, data: &Data) {
-        self.measured_at = clock::monotonic();
-        self.measured_version = Some(data.last_version());
+        self.measured_at = clock::monotonic_now();
+        self.measured_version = Some(data.last_sequence());
         let config = data.config().snapshot();
-        let demand = data.client_memory().take_demand();
+        let demand = data.client_memory().take_peak_requested_bytes();
         if demand >= self.demand.0 - self.demand.0 / 8 {
             self.demand = (demand.max(self.demand.0), self.measured_at + DEMAND_PERIOD);
         } else if self.measured_at >= self.demand.1 {

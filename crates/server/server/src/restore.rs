@@ -15,7 +15,7 @@ use aryavarth_resp::{Args, DecodeOutcome, Decoder, Limits, cmd};
 use aryavarth_settings::{Config, ConfigSources};
 use aryavarth_topology::reserved::is_reserved;
 
-pub use self::writer::OnRejectedKey;
+pub use self::writer::RejectedKeyPolicy;
 use self::writer::RestoreWriter;
 use crate::backup::RESTORE_SETTINGS;
 use crate::scripting::functions::Libraries;
@@ -39,9 +39,9 @@ pub fn restore(
     plan: &RestorePlan,
     directory: &Path,
     prefix: &[u8],
-    on_refusal: OnRejectedKey,
+    on_refusal: RejectedKeyPolicy,
 ) -> Result<RestoreSummary> {
-    let settings = plan.settings(archive)?;
+    let settings = plan.read_saved_settings(archive)?;
     let settings = settings.lines().filter_map(|line| line.split_once(' '));
     let settings = settings.filter(|(name, _)| RESTORE_SETTINGS.contains(name));
     // Lift the argument limit, because the backed-up server may have accepted more arguments than
@@ -63,11 +63,11 @@ fn fill(
     archive: &Archive,
     plan: &RestorePlan,
     prefix: &[u8],
-    on_refusal: OnRejectedKey,
+    on_refusal: RejectedKeyPolicy,
 ) -> Result<RestoreSummary> {
     let mut writer = RestoreWriter::open(server, on_refusal)?;
-    plan.replay(archive, &mut |entry| writer.run(entry.database, entry.command))?;
-    let skipped = writer.remove_skipped()?;
+    plan.replay(archive, &mut |entry| writer.enqueue_command(entry.database, entry.command))?;
+    let skipped = writer.delete_skipped_keys()?;
     if !prefix.is_empty() {
         keep_indexes_of(server, prefix)?;
     }
@@ -75,7 +75,7 @@ fn fill(
     // matching one.
     let snapshot = server.data.snapshot().map_err(failed)?;
     let mut kept = 0;
-    let now = server.data.expiry_clock().free_running_time();
+    let now = server.data.expiry_clock().unclamped_now();
     for database in server.data.databases().all() {
         let keyspace = server.data.databases().keyspace(database);
         for key in snapshot.iter(keyspace).keys() {
@@ -88,7 +88,7 @@ fn fill(
                     .read_entry(keyspace, &key, |it| it.expires_at.is_none_or(|at| at > now));
                 kept += u64::from(is_live.map_err(failed)? == Some(true));
             } else {
-                writer.run(database.0, cmd("DEL").arg(key).packed())?;
+                writer.enqueue_command(database.0, cmd("DEL").arg(key).to_resp_bytes())?;
             }
         }
     }

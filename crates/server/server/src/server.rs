@@ -51,24 +51,24 @@ use crate::backup::state::BackupProgress;
 use crate::catalog::CatalogStore;
 use crate::cluster_wide::ClusterWideState;
 use crate::consumers::PendingChangeConsumers;
-use crate::jobs::Jobs;
+use crate::jobs::JobScheduler;
 use crate::loading::LoadingState;
 use crate::memory_report::PeakMemory;
-use crate::proxy::relay::Relay;
+use crate::proxy::relay::PeerBroadcaster;
 use crate::proxy::replicated::{FollowerStatus, ReplicatedServerState};
-use crate::proxy::watch::ParkedWatches;
+use crate::proxy::watch::SavedWatches;
 use crate::psync::primary::state::Primary;
 use crate::psync::replica::state::{LinkState, Replica};
 use crate::rdb_files::state::Checkpoints;
 use crate::scripting::Scripting;
-use crate::shutdown_clients::ShutdownClients;
+use crate::shutdown_clients::ShutdownWaiters;
 use crate::stop;
 use crate::tls::Tls;
 use crate::transient::{TransientDisk, TransientLocation, TransientState};
 
 /// The state used to make writes durable on a standalone server. A cluster node uses only the
 /// metrics.
-pub struct LogState {
+pub struct DurabilityState {
     pub durability: Arc<DurabilityPolicy>,
     /// Batches that wait for a sync.
     pub sync_queue: Arc<SyncQueue>,
@@ -82,7 +82,7 @@ pub struct Server {
     pub config: Arc<LiveConfig>,
     /// The keyspace layer, through which all keys are accessed.
     pub data: Arc<Data>,
-    pub log: LogState,
+    pub log: DurabilityState,
     pub(crate) transience: TransientState,
     pub instance: Instance,
     /// This node's cluster state, or `None` on a standalone server.
@@ -99,10 +99,10 @@ pub struct Server {
     /// Delivers push messages to clients, such as Pub/Sub messages and invalidations.
     pub notifier: Arc<Notifier>,
     /// Relays published messages to other nodes.
-    pub(crate) relay: Arc<Relay>,
-    pub(crate) parked_watches: ParkedWatches,
+    pub(crate) relay: Arc<PeerBroadcaster>,
+    pub(crate) parked_watches: SavedWatches,
     /// The thread pools for long-running work.
-    pub jobs: Jobs,
+    pub jobs: JobScheduler,
     pub scripting: Scripting,
     pub(crate) catalog: CatalogStore,
     pub search: Indexer,
@@ -120,7 +120,7 @@ pub struct Server {
     pub(crate) consumers: PendingChangeConsumers,
     /// The state of the checkpoints written by `SAVE` and `BGSAVE`.
     pub checkpoints: Checkpoints,
-    pub(crate) shutdown_clients: ShutdownClients,
+    pub(crate) shutdown_clients: ShutdownWaiters,
     pub workers: Arc<Workers>,
     /// Detects stalled threads and a hung disk.
     pub(crate) watchdog: Arc<Watchdog>,
@@ -143,7 +143,7 @@ impl Server {
 
     /// Like [`shutdown`](Server::shutdown), but a cluster node keeps serving until the other nodes
     /// have caught up.
-    pub fn shutdown_when_safe(&self) {
+    pub fn shutdown_after_peers_catch_up(&self) {
         let Some(cluster) = &self.cluster else { return self.shutdown() };
         let data = Arc::clone(&self.data);
         cluster.stop_when_safe(move || data.request_shutdown());
@@ -167,7 +167,7 @@ impl Server {
     }
 
     /// Returns the number of shutdown requests that were aborted.
-    pub fn aborted_shutdowns(&self) -> u64 {
+    pub fn aborted_shutdown_count(&self) -> u64 {
         self.primary.farewell.abort_count()
     }
 
@@ -185,7 +185,7 @@ impl Server {
     }
 
     /// Lets `CONFIG SET log-level` change the level of this log.
-    pub fn set_logging(&self, logging: LogLevelHandle) {
+    pub fn set_log_level_handle(&self, logging: LogLevelHandle) {
         logging.set_level(self.config.snapshot().log_level);
         // If a logger is already registered, it is kept.
         let _ = self.logging.set(logging);
@@ -211,7 +211,7 @@ impl Server {
     }
 
     /// Describes the current durability guarantee for operators.
-    pub fn durability_text(&self) -> String {
+    pub fn describe_durability(&self) -> String {
         if self.cluster.is_some() {
             return "always: an OK is on the disks of a majority".to_owned();
         }
@@ -241,15 +241,15 @@ impl Server {
 
     /// Describes for operators what has happened to the data after a shutdown.
     pub fn shutdown_summary(&self) -> &'static str {
-        if self.transience.is_active() { "no store is kept" } else { "all data is on disk" }
+        if self.transience.is_transient() { "no store is kept" } else { "all data is on disk" }
     }
 
     /// Returns whether `min-replicas-to-write` currently rejects writes. The other voters of a
     /// replicated server always count as replicas, because no write is acknowledged without a
     /// quorum.
     #[inline]
-    pub(crate) fn lacks_replicas(&self) -> bool {
-        let missing = self.primary.feed.missing_replicas();
+    pub(crate) fn has_too_few_replicas(&self) -> bool {
+        let missing = self.primary.feed.missing_replica_count();
         missing > 0
             && missing
                 > self.replicated.as_ref().map_or(0, ReplicatedServerState::other_voter_count)
@@ -259,7 +259,7 @@ impl Server {
     /// data.
     #[inline]
     pub(crate) fn rejects_stale_reads(&self, sender: RequestOrigin) -> bool {
-        self.replica.refuses_writes()
+        self.replica.is_read_only()
             && !self.config.hot_settings().serves_stale_data()
             && !sender.is_trusted()
             && self.lacks_link()
@@ -285,7 +285,7 @@ impl Server {
     }
 
     /// Returns the timeouts between nodes, or their defaults on a standalone server.
-    pub(crate) fn timing(&self) -> Timing {
+    pub(crate) fn cluster_timing(&self) -> Timing {
         self.cluster.as_ref().map(|cluster| cluster.timing).unwrap_or_default()
     }
 
@@ -301,7 +301,7 @@ impl Server {
             self.clients.record_event(ConnectionEvent::Refused);
             return Err("ERR max number of clients reached".to_owned());
         }
-        if !origin.is_local() && self.is_protected() {
+        if !origin.is_local() && self.is_in_protected_mode() {
             self.clients.record_event(ConnectionEvent::Refused);
             return Err(
                 "DENIED Aryavarth takes no connections from other machines as long as its \
@@ -314,9 +314,9 @@ impl Server {
     }
 
     /// Returns whether protected mode rejects connections from other machines.
-    pub fn is_protected(&self) -> bool {
+    pub fn is_in_protected_mode(&self) -> bool {
         self.config.snapshot().protected_mode == Switch::Yes
-            && self.acl.default_login().needs_no_authentication()
+            && self.acl.default_login().is_auth_optional()
     }
 
     /// Returns the request size limits that apply to a session.
@@ -349,7 +349,7 @@ impl Server {
     /// Adds the bytes that Raft has sent and received since the previous call to the statistics.
     pub(crate) fn collect_peer_traffic(&self) {
         if let Some(member) = self.cluster.as_deref().and_then(ClusterHandle::member) {
-            let traffic = member.take_traffic();
+            let traffic = member.take_traffic_stats();
             self.stats.replication().add_received(traffic.received);
             self.stats.replication().add_sent(traffic.sent);
         }
@@ -364,7 +364,7 @@ impl Server {
     pub(crate) fn reported_leader(&self, session: &Session) -> Option<FollowerStatus> {
         let replicated = self.replicated.as_ref()?;
         let is_master =
-            session.client().flags().is_at_forward_port() && !self.replica.refuses_writes();
+            session.client().flags().is_forward_port_client() && !self.replica.is_read_only();
         if is_master { None } else { replicated.follower_status_for(session) }
     }
 
@@ -379,7 +379,7 @@ impl Server {
             // Classify the error by its reply code, not its variant. The replication thread sees
             // only the reply, and must reach the same decision about whether the command can be
             // skipped.
-            let kind = aryavarth_resp::ErrorKind::of_cause(&error.to_string());
+            let kind = aryavarth_resp::ErrorKind::from_root_cause(&error.to_string());
             self.replica.ledger.record_error(&self.config, kind);
         }
     }
@@ -394,7 +394,7 @@ impl Server {
         &self,
         sender: RequestOrigin,
     ) -> std::result::Result<(), CommandError> {
-        match (self.replica.refuses_writes(), self.loading.is_replacing()) {
+        match (self.replica.is_read_only(), self.loading.is_replacing()) {
             (false, false) => Ok(()),
             _ if sender.is_trusted() => self.replica.ledger.check_writable(),
             (true, _) => Err(READ_ONLY_REPLICA),

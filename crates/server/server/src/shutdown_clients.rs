@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 
 /// The clients that are waiting for the shutdown to complete.
 #[derive(Default)]
-pub(crate) struct ShutdownClients(Mutex<State>);
+pub(crate) struct ShutdownWaiters(Mutex<State>);
 
 #[derive(Default)]
 struct State {
@@ -25,11 +25,11 @@ struct State {
 }
 
 /// A guard that closes the held sockets on drop.
-pub(crate) struct HeldSocketsGuard<'c>(&'c ShutdownClients);
+pub(crate) struct HeldSocketsGuard<'c>(&'c ShutdownWaiters);
 
-impl ShutdownClients {
+impl ShutdownWaiters {
     /// Allows sockets to be held until the returned guard is dropped.
-    pub fn hold(&self) -> HeldSocketsGuard<'_> {
+    pub fn keep_sockets_open(&self) -> HeldSocketsGuard<'_> {
         self.0.lock().held = Some(Vec::new());
         HeldSocketsGuard(self)
     }
@@ -40,7 +40,7 @@ impl ShutdownClients {
     }
 
     /// Closes the socket of a connection that has ended, unless its client waits for the shutdown.
-    pub fn close_or_hold(&self, client: ClientId, mut socket: Socket, is_stopping: bool) {
+    pub fn close_unless_waiting(&self, client: ClientId, mut socket: Socket, is_stopping: bool) {
         let mut state = self.0.lock();
         let waits = state.requested.remove(&client) && is_stopping;
         let is_direct = matches!(socket, Socket::Tcp(_) | Socket::Unix(_) | Socket::Tls(_));

@@ -35,9 +35,11 @@ use crate::error::{Error, Result};
 use crate::monitor::PROBE_INTERVAL;
 use crate::server::Server;
 use crate::server::build::{ServerComponents, build};
-use crate::startup::clustered::{complete_batches, create_write_queues, wake_on_route_changes};
+use crate::startup::clustered::{
+    complete_committed_batches, create_write_queues, wake_on_route_changes,
+};
 use crate::tls::{self, Tls};
-use crate::worker::serve_simulated;
+use crate::worker::start_simulated_worker;
 
 /// The parameters of a simulated server.
 #[derive(Clone, Debug)]
@@ -66,7 +68,7 @@ pub struct SimServerConfig {
 async fn probe_disk(machine: Host, progress: Arc<Progress>) {
     loop {
         tokio::time::sleep(PROBE_INTERVAL).await;
-        let _running = progress.begin();
+        let _running = progress.begin_operation();
         machine.wait_while_frozen(Activity::Disk).await;
     }
 }
@@ -116,7 +118,7 @@ impl SimServer {
         let store = open_or_replace(&options, config.on_damage, store, &start).await?;
         let tls = Tls::new(tls::load(&config)?);
         let shards = Arc::new(LocalShards::default());
-        let views = Arc::new(ViewPublisher::new(shards.route_changes()));
+        let views = Arc::new(ViewPublisher::new(shards.route_change_signal()));
         let log_metrics = Arc::new(LogMetrics::default());
         let (write_queues, completion_task) =
             create_write_queues(options.mode, &shards, &log_metrics);
@@ -138,8 +140,8 @@ impl SimServer {
         };
         let server = build(parts, registry::specs(), config, &ConfigSources::default(), tls)?;
         let waker =
-            serve_simulated(&server, &machine).map_err(Error::io("create an event loop"))?;
-        machine.spawn(complete_batches(completion_task, write_queues, &server.workers));
+            start_simulated_worker(&server, &machine).map_err(Error::io("create an event loop"))?;
+        machine.spawn(complete_committed_batches(completion_task, write_queues, &server.workers));
         wake_on_route_changes(&shards, &server.workers);
         machine.spawn(sweep::run_simulated(Arc::downgrade(&server.data)));
         machine.spawn(eviction::run_simulated(Arc::downgrade(&server.data)));
@@ -170,26 +172,26 @@ impl SimServer {
     }
 
     /// Returns the cluster summary as this node reports it.
-    pub fn summary(&self) -> Option<HealthSummary> {
+    pub fn health_summary(&self) -> Option<HealthSummary> {
         Some(self.server.cluster.as_deref()?.views.latest_view().summary.clone())
     }
 
     /// Returns the reason why `/readyz` would answer 503, or `None` if the node is ready.
-    pub fn readiness_problem(&self) -> Option<String> {
-        let stall = self.server.watchdog.stall().map(|stall| stall.to_string());
-        stall.or_else(|| crate::admin::cluster_problem(self.server.cluster.as_deref()?))
+    pub fn not_ready_reason(&self) -> Option<String> {
+        let stall = self.server.watchdog.current_stall().map(|stall| stall.to_string());
+        stall.or_else(|| crate::admin::cluster_not_ready_reason(self.server.cluster.as_deref()?))
     }
 
     /// Returns the shard that owns `key`, according to this node.
-    pub fn shard_of(&self, key: &[u8]) -> Option<ShardId> {
-        Some(aryavarth_node::reserved::group_of(
+    pub fn shard_for_key(&self, key: &[u8]) -> Option<ShardId> {
+        Some(aryavarth_node::reserved::group_for_key(
             self.server.cluster.as_deref()?.shards.slots(),
             key,
         ))
     }
 
     /// Returns a shard's Raft group, if this node holds a replica of it.
-    pub fn group(&self, shard: ShardId) -> Option<Group> {
+    pub fn raft_group(&self, shard: ShardId) -> Option<Group> {
         self.server.cluster.as_deref()?.shards.get(shard).group()
     }
 
@@ -221,8 +223,8 @@ impl SimServer {
     }
 
     /// Returns the error that stopped the store from accepting writes, if any.
-    pub fn failure(&self) -> Option<aryavarth::Error> {
-        self.node()?.member()?.failure()
+    pub fn store_error(&self) -> Option<aryavarth::Error> {
+        self.node()?.member()?.storage_failure()
     }
 
     /// Returns the error for which the server wants its process to exit, if any.

@@ -21,8 +21,8 @@ use aryavarth_connections::net::WorkerMessage;
 use aryavarth_connections::net::listener::{Encryption, Listener};
 use aryavarth_keyspace::{eviction, sweep};
 use aryavarth_node::{
-    ClusterOptions, DataDir, NodeError, StartupMode, open_or_replace, reject_cluster_directory,
-    runtime,
+    ClusterOptions, DataDir, NodeError, StartupMode, build_runtime, open_or_replace,
+    reject_cluster_directory,
 };
 use aryavarth_os::process;
 use aryavarth_os::service_manager::{ServiceState, notify};
@@ -32,8 +32,8 @@ use aryavarth_write_path::metrics::LogMetrics;
 use aryavarth_write_path::{DurabilityPolicy, LocalLog, Log, QueueRouting, SyncQueue, WriteQueues};
 
 use self::clustered::NodeBuilder;
-use crate::admin::Admin;
-use crate::cluster_wide::start::{admit_clients, defer_accepting_clients};
+use crate::admin::AdminEndpoint;
+use crate::cluster_wide::start::{defer_accepting_clients, wait_then_accept_clients};
 use crate::command::registry;
 use crate::error::{Error, Result};
 use crate::memory_files::BudgetedStorage;
@@ -42,7 +42,7 @@ use crate::psync::position::ReplicationPosition;
 use crate::psync::primary::role_change;
 use crate::psync::replica;
 use crate::rdb_files::{
-    self, FoundRedisFiles, LoadError, divergence, own_files, schedule, transient,
+    self, LoadError, RedisFilesToLoad, divergence, own_files, schedule, transient,
 };
 use crate::sentinel::Sentinel;
 use crate::server::Server;
@@ -54,7 +54,7 @@ use crate::{backup, consumers, memory_budget, memory_report, replacement, resour
 
 /// The outcome of loading Redis data. An error includes the files for which an incomplete store was
 /// created, if any.
-type Loaded = std::result::Result<(), (LoadError, Option<FoundRedisFiles>)>;
+type Loaded = std::result::Result<(), (LoadError, Option<RedisFilesToLoad>)>;
 
 pub struct RunningServer {
     server: Arc<Server>,
@@ -62,8 +62,8 @@ pub struct RunningServer {
     committer: JoinHandle<()>,
     queue: Arc<SyncQueue>,
     jobs: Vec<JoinHandle<()>>,
-    backups: Option<backup::Threads>,
-    admin: Option<Admin>,
+    backups: Option<backup::BackupThreads>,
+    admin: Option<AdminEndpoint>,
     sentinel: Option<Sentinel>,
     /// The thread that loads Redis data files at startup, if there are any.
     load: Option<JoinHandle<Loaded>>,
@@ -80,7 +80,7 @@ impl RunningServer {
 
     /// Returns the address of the admin endpoint, if there is one.
     pub fn admin_address(&self) -> Option<SocketAddr> {
-        self.admin.as_ref().map(Admin::address)
+        self.admin.as_ref().map(AdminEndpoint::address)
     }
 
     /// Notifies the service manager that the server is ready.
@@ -94,8 +94,8 @@ impl RunningServer {
     /// # Errors
     /// Returns [`Error::Store`] if the last writes may not be durable.
     pub fn wait(self) -> Result<()> {
-        let _waiting_clients = self.server.shutdown_clients.hold();
-        self.server.data.shutdown().wait();
+        let _waiting_clients = self.server.shutdown_clients.keep_sockets_open();
+        self.server.data.shutdown_signal().wait();
         notify(ServiceState::Stopping);
         tracing::info!("stopping: finishing accepted requests");
         self.server.replica.stop();
@@ -128,18 +128,18 @@ impl RunningServer {
         for job in self.jobs {
             job.join().expect("jobs do not panic");
         }
-        self.server.data.propose_all();
+        self.server.data.propose_all_open_batches();
         role_change::store_final_position(&self.server);
         self.queue.stop();
         self.committer.join().expect("the committer does not panic");
         if let Some(node) = node {
-            drain::await_last_replies(
+            drain::drain_peer_replies(
                 self.server.cluster.as_deref(),
                 self.server.replicated.as_ref(),
             );
             node.stop();
         }
-        if !self.server.transience.is_active()
+        if !self.server.transience.is_transient()
             && let Err(error) = self.server.data.checkpoint()
         {
             tracing::warn!(%error, "checkpoint failed: the next startup will take longer");
@@ -186,7 +186,7 @@ static SERVES_CLIENTS: AtomicBool = AtomicBool::new(false);
 /// Returns whether a single server in this process has begun to serve clients, which happens
 /// shortly before [`start_node`] returns. From then on, only a graceful shutdown saves and backs up
 /// its writes.
-pub fn serves_clients() -> bool {
+pub fn has_started_serving() -> bool {
     SERVES_CLIENTS.load(Ordering::SeqCst)
 }
 
@@ -204,14 +204,14 @@ pub fn start_node(
     sources: &ConfigSources,
     start: StartupMode,
 ) -> Result<RunningServer> {
-    let mut running = start_node_on(Arc::new(os_disk()), config, sources, start)?;
+    let mut running = start_node_with_disk(Arc::new(os_disk()), config, sources, start)?;
     let probe = monitor::start_disk_probe(&running.server);
     running.disk_probe = Some(probe.map_err(Error::io("start a thread"))?);
     Ok(running)
 }
 
 /// Like [`start_node`], but uses the given disk, so that tests can wrap the real one.
-pub fn start_node_on(
+pub fn start_node_with_disk(
     disk: Arc<dyn Disk>,
     mut config: Config,
     sources: &ConfigSources,
@@ -225,14 +225,16 @@ pub fn start_node_on(
         return start_transient(disk, config, sources, start);
     }
     let disk = BudgetedStorage::in_directory(disk, &directory);
-    divergence::resolve(&config, sources).map_err(|error| match error.raw_os_error() {
-        Some(_) => Error::OldData(format!(
-            "cannot use the files in {}: {error}; check their owners and permissions",
-            config.dir.display()
-        )),
-        None => Error::OldData(error.to_string()),
+    divergence::reconcile_data_files(&config, sources).map_err(|error| {
+        match error.raw_os_error() {
+            Some(_) => Error::OldData(format!(
+                "cannot use the files in {}: {error}; check their owners and permissions",
+                config.dir.display()
+            )),
+            None => Error::OldData(error.to_string()),
+        }
     })?;
-    if config.cluster == Switch::Yes && !divergence::is_replaced_node(&config) {
+    if config.cluster == Switch::Yes && !divergence::is_store_moved_aside(&config) {
         refuse_old_data(&config, sources, &directory)?;
     }
     if config.cluster == Switch::Yes && config.mode() != Mode::Replicated {
@@ -240,27 +242,27 @@ pub fn start_node_on(
             |server: &Server| own_files::move_redis_files_aside(&server.config.snapshot(), sources);
         return launch(disk, config, sources, start, prepare);
     }
-    schedule::inherit_defaults(&mut config, sources);
+    schedule::apply_redis_defaults(&mut config, sources);
     if config.cluster == Switch::Yes {
         let prepare = |server: &Server| {
             own_files::take_ownership_of_files(&server.config.snapshot(), sources);
-            schedule::prepare(server);
+            schedule::enable_rdb_saves(server);
         };
         let mut running = launch(disk, config, sources, start, prepare)?;
         running.jobs.push(schedule::start(&running.server).map_err(Error::io("start a thread"))?);
         return Ok(running);
     }
     let source = config.replicaof.clone();
-    let found = rdb_files::find(&config, sources, &directory).map_err(old_data)?;
+    let found = rdb_files::find_redis_files(&config, sources, &directory).map_err(old_data)?;
     let mut running = launch(disk, config, sources, start, |server| {
         if let Some(found) = &found {
             server.loading.begin(found.total_bytes());
         } else {
             own_files::take_ownership_of_files(&server.config.snapshot(), sources);
         }
-        schedule::prepare(server);
+        schedule::enable_rdb_saves(server);
         if let Some(source) = source {
-            replica::prepare(server, source);
+            replica::configure_as_replica(server, source);
         }
     })?;
     let load = found.map(|found| {
@@ -282,10 +284,10 @@ fn start_transient(
     let source = config.replicaof.clone();
     let mut file = None;
     let mut running = launch(disk.storage(), config, sources, start, |server| {
-        file = transient::prepare(server, disk);
-        schedule::prepare(server);
+        file = transient::enter_transient_mode(server, disk);
+        schedule::enable_rdb_saves(server);
         if let Some(source) = source {
-            replica::prepare(server, source);
+            replica::configure_as_replica(server, source);
         }
     })?;
     let load = file.map(|file| {
@@ -304,17 +306,17 @@ fn start_single(
     let server = Arc::clone(&running.server);
     running.jobs.push(schedule::start(&server).map_err(Error::io("start a thread"))?);
     let Some(load) = load else {
-        return replica::resume(&server).map_err(Error::io("resume as a replica"));
+        return replica::resume_replication(&server).map_err(Error::io("resume as a replica"));
     };
     let thread = std::thread::Builder::new().name("aryavarth-load".to_owned());
     let load = thread.spawn(move || {
         match load(&server) {
             // A load interrupted by shutdown is not an error, because the next startup begins it
             // again.
-            Err(_) if server.data.shutdown().is_requested() => return Ok(()),
+            Err(_) if server.data.shutdown_signal().is_requested() => return Ok(()),
             loaded => loaded.inspect_err(|_| server.shutdown())?,
         }
-        if let Err(error) = replica::resume(&server) {
+        if let Err(error) = replica::resume_replication(&server) {
             tracing::error!(%error, "failed to start replicating from the primary");
             server.shutdown();
         }
@@ -327,7 +329,8 @@ fn start_single(
 /// Fails if the directory contains Redis data but no store, because a cluster node would ignore
 /// that data and start empty.
 fn refuse_old_data(config: &Config, sources: &ConfigSources, directory: &Path) -> Result<()> {
-    let Some(found) = rdb_files::find(config, sources, directory).map_err(old_data)? else {
+    let Some(found) = rdb_files::find_redis_files(config, sources, directory).map_err(old_data)?
+    else {
         return Ok(());
     };
     found.mark.roll_back_load().map_err(old_data)?;
@@ -361,7 +364,7 @@ fn old_data(error: LoadError) -> Error {
 }
 
 /// Starts a server on `disk`, for tests with a simulated one.
-pub fn start_on(
+pub fn start_with_disk(
     disk: Arc<dyn Disk>,
     config: Config,
     sources: &ConfigSources,
@@ -391,28 +394,28 @@ fn launch(
     }
     process::clamp_max_clients(&mut config);
     let destination = backup::BackupDestination::open(&config)?;
-    let start_admin = match config.origin_of("admin-address") {
-        SettingOrigin::Default => Admin::start_on_free_port,
-        _ => Admin::start,
+    let start_admin = match config.setting_origin("admin-address") {
+        SettingOrigin::Default => AdminEndpoint::start_on_free_port,
+        _ => AdminEndpoint::start,
     };
     let admin = config.admin_address.map(start_admin).transpose()?;
     let tls = Tls::new(tls::load(&config)?);
-    tls.expiries().note_clients(&config);
+    tls.certificate_expiries().track_client_certificates(&config);
     let listeners = listen(&config, &tls)?;
     let (server, node_builder) = build_server(disk, config, sources, tls, &start)?;
     let ports = listeners.iter().map(Listener::address).collect::<std::io::Result<Vec<_>>>();
     let ports = ports.map_err(Error::io("ask for the address of a socket"))?;
     server.instance.set_addresses(ports);
-    replacement::supervisor::resume(&server).map_err(|error| {
+    replacement::supervisor::restore_client_restrictions(&server).map_err(|error| {
         Error::OldData(format!("cannot complete the replacement of the data: {error}"))
     })?;
     prepare(&server);
     // A transient store does not lock the directory, so a leftover store copy may belong to another
     // server.
-    if !server.transience.is_active() {
+    if !server.transience.is_transient() {
         rdb_files::remove_store_copy(server.data.directory());
     }
-    let is_primary = server.cluster.is_none() && !server.replica.refuses_writes();
+    let is_primary = server.cluster.is_none() && !server.replica.is_read_only();
     let inheritance = is_primary.then(|| role_change::resume_stored_history(&server)).flatten();
     // Open the Sentinel port only once the store is open. Until then, clients are refused and move
     // on to another node, instead of connecting and having to wait.
@@ -429,7 +432,7 @@ fn launch(
         inheritance.complete(&server).map_err(Error::io("start a thread"))?;
     }
     let sampled = Arc::clone(&server);
-    let measuring = resources::start(Arc::clone(&server.data), files, move || {
+    let measuring = resources::start_resource_monitor(Arc::clone(&server.data), files, move || {
         memory_report::sample_peak_memory(&sampled)
     });
     let mut jobs = vec![measuring.map_err(Error::io("start a thread"))?];
@@ -444,7 +447,12 @@ fn launch(
     let backups = destination.map(|destination| destination.start(&server)).transpose();
     let backups = backups.map_err(Error::io("start a thread"))?;
     if let Some(cluster) = &server.cluster {
-        admit_clients(cluster, &server.shared, &server.workers, server.data.shutdown());
+        wait_then_accept_clients(
+            cluster,
+            &server.shared,
+            &server.workers,
+            server.data.shutdown_signal(),
+        );
     }
     let monitor = monitor::start(&server).map_err(Error::io("start a thread"))?;
     if let Some(admin) = &admin {
@@ -476,7 +484,7 @@ pub(crate) fn start_without_listeners(
     let tls = Tls::new(tls::load(&config)?);
     let (server, _) =
         build_server(Arc::new(os_disk()), config, sources, tls, &StartupMode::Resume)?;
-    server.data.expiry_clock().unset();
+    server.data.expiry_clock().stop();
     let workers = start_workers(&server, Vec::new())?;
     let committer = start_committer(&server)?;
     server.jobs.start(&server).map_err(Error::io("start a thread"))?;
@@ -518,7 +526,7 @@ fn start_indexing(server: &Arc<Server>) -> std::io::Result<[JoinHandle<()>; 2]> 
 
 /// Logs the startup message and any configuration warnings. In a terminal, `main` prints a greeting
 /// instead of that message.
-fn log_start(server: &Server, admin: Option<&Admin>) {
+fn log_start(server: &Server, admin: Option<&AdminEndpoint>) {
     let config = server.config.snapshot();
     if config.log_format == LogFormat::Json || !std::io::stderr().is_terminal() {
         tracing::info!(
@@ -532,18 +540,19 @@ fn log_start(server: &Server, admin: Option<&Admin>) {
         );
     }
     log_options(&config.redis);
-    rdb_files::stop_writes::warn_if_unmet(server, &config);
+    rdb_files::stop_writes::warn_if_unsupported(server, &config);
     let is_local = |address: &String| {
         address.parse::<SocketAddr>().map_or(true, |address| address.ip().is_loopback())
     };
     let is_local = server.instance.addresses().iter().all(is_local);
-    if !is_local && !server.is_protected() && server.acl.default_login().needs_no_authentication() {
+    if !is_local && !server.is_in_protected_mode() && server.acl.default_login().is_auth_optional()
+    {
         tracing::warn!(
             "every client that reaches this server has full access: to set a password, start it with \
              `--requirepass PASSWORD`"
         );
     }
-    if server.is_protected() && !is_local {
+    if server.is_in_protected_mode() && !is_local {
         tracing::warn!(
             "clients on other machines are refused, because the default user has no password: set \
              `requirepass`, or `protected-mode = false` on a trusted network"
@@ -581,14 +590,14 @@ pub(crate) fn build_server(
     let log_metrics = Arc::new(LogMetrics::default());
     let queue = Arc::new(SyncQueue::new(Arc::clone(&log_metrics)));
     let (store, node_builder, write_queues, cluster) = if config.cluster == Switch::Yes {
-        let peer_tls = tls::secure_peers(&config).map_err(|problem| NodeError::Setting {
+        let peer_tls = tls::build_peer_tls(&config).map_err(|problem| NodeError::Setting {
             setting: problem.setting,
             detail: problem.to_string(),
         })?;
         let node = ClusterOptions::from_config(data_dir, &config, peer_tls)?;
-        let runtime = runtime()?;
-        tls = tls.with_peers(node.tls.clone());
-        tls.expiries().note_peers(&config);
+        let runtime = build_runtime()?;
+        tls = tls.with_peer_tls(node.tls.clone());
+        tls.certificate_expiries().track_peer_certificates(&config);
         let opened = open_or_replace(&node, config.on_damage, options, start);
         let store = runtime.block_on(opened)?;
         let (node_builder, write_queues, cluster) =
@@ -620,7 +629,7 @@ pub(crate) fn build_server(
 /// Starts the committer's thread.
 pub(crate) fn start_committer(server: &Arc<Server>) -> Result<JoinHandle<()>> {
     let workers = server.workers.all().to_vec();
-    let committer = Arc::new(server.data.committer(
+    let committer = Arc::new(server.data.new_committer(
         Arc::clone(&server.log.sync_queue),
         Arc::clone(&server.log.durability),
         move || workers.iter().for_each(|worker| worker.notify_batches_completed()),
@@ -634,7 +643,7 @@ pub(crate) fn start_committer(server: &Arc<Server>) -> Result<JoinHandle<()>> {
 
 fn listen(config: &Config, tls: &Tls) -> Result<Vec<Listener>> {
     let mut listeners = Listener::bind_all(config, config.port, &Encryption::None)?;
-    let encryption = tls.shared().map_or(Encryption::None, Encryption::Tls);
+    let encryption = tls.shared_config().map_or(Encryption::None, Encryption::Tls);
     for port in [config.tls_port, config.forward_port] {
         listeners.extend(Listener::bind_all(config, port, &encryption)?);
     }
@@ -642,7 +651,7 @@ fn listen(config: &Config, tls: &Tls) -> Result<Vec<Listener>> {
         let failed = |source| Error::Listen { address: path.display().to_string(), source };
         let mode = config.unixsocketperm.explicit_mode();
         let group = Some(&*config.unixsocketgroup).filter(|group| !group.is_empty());
-        listeners.push(Listener::unix(path, mode, group, config.tcp_backlog).map_err(failed)?);
+        listeners.push(Listener::bind_unix(path, mode, group, config.tcp_backlog).map_err(failed)?);
     }
     if listeners.is_empty() { Err(Error::NoListener) } else { Ok(listeners) }
 }

@@ -10,14 +10,14 @@ use std::sync::Arc;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_settings::{ShutdownFlag, ShutdownFlags};
 
-use crate::psync::primary::shutdown_wait::{self, PausedForShutdown};
-use crate::rdb_files::state::FinalSave;
+use crate::psync::primary::shutdown_wait::{self, ShutdownPauseToken};
+use crate::rdb_files::state::SaveOnShutdown;
 use crate::rdb_files::{self, ShutdownBehavior};
 use crate::server::Server;
 
 /// Returns whether this shutdown must wait for replicas.
 pub(crate) fn must_wait_for_replicas(server: &Server, flags: &ShutdownFlags) -> bool {
-    !flags.has(ShutdownFlag::Now) && shutdown_wait::is_needed(server)
+    !flags.contains(ShutdownFlag::Now) && shutdown_wait::must_wait_for_replicas(server)
 }
 
 /// Performs all steps that precede a shutdown. Blocks if the server [waits] for replicas or saves.
@@ -25,8 +25,9 @@ pub(crate) fn must_wait_for_replicas(server: &Server, flags: &ShutdownFlags) -> 
 /// # Errors
 /// Returns the reason if the shutdown was cancelled.
 pub(crate) fn run(server: &Server, flags: &ShutdownFlags) -> CommandResult {
-    let paused =
-        must_wait_for_replicas(server, flags).then(|| shutdown_wait::wait(server)).transpose()?;
+    let paused = must_wait_for_replicas(server, flags)
+        .then(|| shutdown_wait::wait_for_replicas(server))
+        .transpose()?;
     finish_shutdown(server, flags, paused)
 }
 
@@ -38,14 +39,14 @@ pub(crate) fn run(server: &Server, flags: &ShutdownFlags) -> CommandResult {
 pub(crate) fn finish_shutdown(
     server: &Server,
     flags: &ShutdownFlags,
-    paused: Option<PausedForShutdown>,
+    paused: Option<ShutdownPauseToken>,
 ) -> CommandResult {
     let final_save = final_save(server, flags).inspect_err(|_| _ = shutdown_wait::abort(server))?;
     paused.map_or(Ok(()), |paused| paused.close_feed(server))?;
-    final_save.into_iter().for_each(|choice| server.checkpoints.set_final_save(choice));
-    match flags.has(ShutdownFlag::Now) {
+    final_save.into_iter().for_each(|choice| server.checkpoints.set_shutdown_save_mode(choice));
+    match flags.contains(ShutdownFlag::Now) {
         true => server.shutdown(),
-        false => server.shutdown_when_safe(),
+        false => server.shutdown_after_peers_catch_up(),
     }
     Ok(())
 }
@@ -59,28 +60,31 @@ pub(crate) fn spawn_signal_shutdown(server: &Arc<Server>, flags: ShutdownFlags) 
         }
     });
     if started.is_err() {
-        server.shutdown_when_safe();
+        server.shutdown_after_peers_catch_up();
     }
 }
 
 /// Performs any save that `flags` request, and returns whether they require or forbid a final RDB
 /// file.
-fn final_save(server: &Server, flags: &ShutdownFlags) -> Result<Option<FinalSave>, CommandError> {
-    if !flags.has(ShutdownFlag::Save) {
-        return Ok(flags.has(ShutdownFlag::NoSave).then_some(FinalSave::Never));
+fn final_save(
+    server: &Server,
+    flags: &ShutdownFlags,
+) -> Result<Option<SaveOnShutdown>, CommandError> {
+    if !flags.contains(ShutdownFlag::Save) {
+        return Ok(flags.contains(ShutdownFlag::NoSave).then_some(SaveOnShutdown::Never));
     }
     // Skip the save while loading, because incomplete data must neither replace the file nor
     // prevent the shutdown.
     if server.loading.is_active() {
         tracing::warn!("RDB file not written: the data is being loaded");
-        return Ok(Some(FinalSave::Never));
+        return Ok(Some(SaveOnShutdown::Never));
     }
     server.checkpoints.begin_blocking();
     match rdb_files::save(server, ShutdownBehavior::Abort) {
-        Ok(()) => Ok(Some(FinalSave::Always)),
+        Ok(()) => Ok(Some(SaveOnShutdown::Always)),
         // With `FORCE`, the save is retried during shutdown so that the exit code reports a
         // persistent failure.
-        Err(_) if flags.has(ShutdownFlag::Force) => Ok(Some(FinalSave::Always)),
+        Err(_) if flags.contains(ShutdownFlag::Force) => Ok(Some(SaveOnShutdown::Always)),
         Err(error) => Err(error),
     }
 }

@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use aryavarth_connections::net::listener::SharedTls;
 use aryavarth_replication::{Certificates, Tls as PeerTls};
-use aryavarth_settings::{ClientCertificates, Config, TlsVersion, warn_if_public};
+use aryavarth_settings::{ClientCertificates, Config, TlsVersion, warn_if_world_readable};
 use parking_lot::RwLock;
 use rustls::pki_types::pem::{Error as PemError, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -30,11 +30,11 @@ use rustls::{InconsistentKeys, RootCertStore, ServerConfig, SupportedProtocolVer
 pub mod expiry;
 pub mod source;
 
-use self::expiry::Expiries;
+use self::expiry::CertificateExpiries;
 
 /// Why the TLS settings cannot be applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TlsProblem {
+pub struct TlsConfigError {
     /// The setting that refers to the invalid file.
     pub setting: &'static str,
     /// The path of the invalid file, which is empty if the setting is missing.
@@ -42,7 +42,7 @@ pub struct TlsProblem {
     pub detail: String,
 }
 
-impl Display for TlsProblem {
+impl Display for TlsConfigError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.path == Path::new("") {
             true => f.write_str(&self.detail),
@@ -56,102 +56,108 @@ pub struct Tls {
     clients: Option<SharedTls>,
     peers: Option<PeerTls>,
     /// The expiration times of the loaded certificates.
-    expiries: Expiries,
+    expiries: CertificateExpiries,
 }
 
 impl Tls {
     /// Creates the TLS state. `clients` is `None` if TLS is disabled for client connections.
     pub fn new(clients: Option<Arc<ServerConfig>>) -> Tls {
         let clients = clients.map(|config| Arc::new(RwLock::new(config)));
-        Tls { clients, peers: None, expiries: Expiries::default() }
+        Tls { clients, peers: None, expiries: CertificateExpiries::default() }
     }
 
     /// Adds the configuration for connections between nodes.
-    pub fn with_peers(self, peers: Option<PeerTls>) -> Tls {
+    pub fn with_peer_tls(self, peers: Option<PeerTls>) -> Tls {
         Tls { peers, ..self }
     }
 
     /// Returns the configuration handle for listeners, which reflects later reloads.
-    pub fn shared(&self) -> Option<SharedTls> {
+    pub fn shared_config(&self) -> Option<SharedTls> {
         self.clients.clone()
     }
 
     /// Returns whether connections between nodes use TLS.
-    pub fn secures_peers(&self) -> bool {
+    pub fn is_peer_tls_enabled(&self) -> bool {
         self.peers.is_some()
     }
 
     /// Replaces the TLS configuration for new client connections.
-    pub fn replace(&self, config: &Config, loaded: Arc<ServerConfig>) {
+    pub fn replace_server_config(&self, config: &Config, loaded: Arc<ServerConfig>) {
         if let Some(clients) = &self.clients {
             *clients.write() = loaded;
             tracing::info!("certificate for clients reloaded");
         }
-        self.expiries.note_clients(config);
+        self.expiries.track_client_certificates(config);
     }
 
     /// Replaces the certificates for new connections between nodes.
     ///
     /// # Errors
     /// Fails without changing anything if a file is invalid. The error identifies the file.
-    pub fn renew_peers(&self, config: &Config, loaded: Certificates) -> Result<(), TlsProblem> {
+    pub fn replace_peer_certificates(
+        &self,
+        config: &Config,
+        loaded: Certificates,
+    ) -> Result<(), TlsConfigError> {
         if let Some(peers) = &self.peers {
-            peers.renew(loaded).map_err(|error| peer_problem(config, error))?;
+            peers.reload_certificates(loaded).map_err(|error| peer_problem(config, error))?;
             tracing::info!("peer certificates reloaded");
         }
-        self.expiries.note_peers(config);
+        self.expiries.track_peer_certificates(config);
         Ok(())
     }
 
     /// Reloads the TLS files for client and peer connections. Each of the two sets is applied
     /// completely or not at all.
     pub fn reload(&self, config: &Config) {
-        let keep = |TlsProblem { setting, path, detail }: TlsProblem| {
+        let keep = |TlsConfigError { setting, path, detail }: TlsConfigError| {
             let file = path.display();
             tracing::error!(setting, %file, detail, "certificates not reloaded: the old ones stay in use");
         };
         match load(config) {
-            Ok(Some(loaded)) => self.replace(config, loaded),
+            Ok(Some(loaded)) => self.replace_server_config(config, loaded),
             Ok(None) => {}
             Err(problem) => keep(problem),
         }
-        let renewed = load_peers(config).and_then(|loaded| match loaded {
-            Some(loaded) if self.secures_peers() => self.renew_peers(config, loaded),
+        let renewed = load_peer_certificates(config).and_then(|loaded| match loaded {
+            Some(loaded) if self.is_peer_tls_enabled() => {
+                self.replace_peer_certificates(config, loaded)
+            }
             _ => Ok(()),
         });
         renewed.unwrap_or_else(keep);
     }
 
-    pub fn expiries(&self) -> &Expiries {
+    pub fn certificate_expiries(&self) -> &CertificateExpiries {
         &self.expiries
     }
 }
 
 /// The path of a TLS file, along with the name of its setting for use in error messages.
 #[derive(Clone, Copy)]
-pub(crate) struct Named<'a> {
+pub(crate) struct TlsFile<'a> {
     pub setting: &'static str,
     pub path: &'a Path,
 }
 
-impl<'a> Named<'a> {
-    pub(crate) fn of(setting: &'static str, path: Option<&'a PathBuf>) -> Named<'a> {
-        Named { setting, path: path.map_or(Path::new(""), PathBuf::as_path) }
+impl<'a> TlsFile<'a> {
+    pub(crate) fn from_setting(setting: &'static str, path: Option<&'a PathBuf>) -> TlsFile<'a> {
+        TlsFile { setting, path: path.map_or(Path::new(""), PathBuf::as_path) }
     }
 
-    fn key(self) -> Result<PrivateKeyDer<'static>, TlsProblem> {
-        warn_if_public(self.setting, self.path);
+    fn key(self) -> Result<PrivateKeyDer<'static>, TlsConfigError> {
+        warn_if_world_readable(self.setting, self.path);
         PrivateKeyDer::from_pem_file(self.path)
             .map_err(|error| self.pem(error, "private key without a password"))
     }
 
-    fn problem(self, detail: impl Display) -> TlsProblem {
+    fn problem(self, detail: impl Display) -> TlsConfigError {
         let setting = self.setting;
         let path = self.path.to_owned();
-        TlsProblem { setting, path, detail: detail.to_string() }
+        TlsConfigError { setting, path, detail: detail.to_string() }
     }
 
-    fn pem(self, error: PemError, wanted: &str) -> TlsProblem {
+    fn pem(self, error: PemError, wanted: &str) -> TlsConfigError {
         match error {
             PemError::Io(error) => self.problem(format!("cannot be read: {error}")),
             PemError::NoItemsFound => self.problem(format!("no {wanted} in PEM is in it")),
@@ -159,7 +165,7 @@ impl<'a> Named<'a> {
         }
     }
 
-    fn roots(self) -> Result<RootCertStore, TlsProblem> {
+    fn roots(self) -> Result<RootCertStore, TlsConfigError> {
         let mut roots = RootCertStore::empty();
         for certificate in self.certificates()? {
             let unusable =
@@ -169,7 +175,7 @@ impl<'a> Named<'a> {
         Ok(roots)
     }
 
-    pub(crate) fn certificates(self) -> Result<Vec<CertificateDer<'static>>, TlsProblem> {
+    pub(crate) fn certificates(self) -> Result<Vec<CertificateDer<'static>>, TlsConfigError> {
         let wrong = |error| self.pem(error, "certificate");
         let found = CertificateDer::pem_file_iter(self.path).map_err(wrong)?;
         let found = found.collect::<Result<Vec<_>, _>>().map_err(wrong)?;
@@ -183,12 +189,12 @@ impl<'a> Named<'a> {
 ///
 /// # Errors
 /// Fails if a certificate or key file is invalid. The error identifies the file.
-pub fn load(config: &Config) -> Result<Option<Arc<ServerConfig>>, TlsProblem> {
+pub fn load(config: &Config) -> Result<Option<Arc<ServerConfig>>, TlsConfigError> {
     if config.tls_port == 0 {
         return Ok(None);
     }
-    let certificate = Named::of("tls-cert-file", config.tls_cert_file.as_ref());
-    let key = Named::of("tls-key-file", config.tls_key_file.as_ref());
+    let certificate = TlsFile::from_setting("tls-cert-file", config.tls_cert_file.as_ref());
+    let key = TlsFile::from_setting("tls-key-file", config.tls_key_file.as_ref());
     let chain = certificate.certificates()?;
     let secret = key.key()?;
     let provider = Arc::new(rustls::crypto::ring::default_provider());
@@ -201,7 +207,7 @@ pub fn load(config: &Config) -> Result<Option<Arc<ServerConfig>>, TlsProblem> {
 }
 
 /// Attributes a `rustls` error to either the certificate file or the key file.
-fn unusable(certificate: Named<'_>, key: Named<'_>, error: rustls::Error) -> TlsProblem {
+fn unusable(certificate: TlsFile<'_>, key: TlsFile<'_>, error: rustls::Error) -> TlsConfigError {
     match error {
         rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => {
             key.problem(format!("not the key of the certificate in {}", certificate.path.display()))
@@ -218,7 +224,7 @@ fn unusable(certificate: Named<'_>, key: Named<'_>, error: rustls::Error) -> Tls
 ///
 /// # Errors
 /// Fails if a file is invalid or only some of the three files are configured.
-pub fn load_peers(config: &Config) -> Result<Option<Certificates>, TlsProblem> {
+pub fn load_peer_certificates(config: &Config) -> Result<Option<Certificates>, TlsConfigError> {
     let [certificate, key, authority] = peer_files(config);
     match [certificate, key, authority].map(|file| file.path != Path::new("")) {
         [true, true, true] => Ok(Some(Certificates {
@@ -232,7 +238,7 @@ pub fn load_peers(config: &Config) -> Result<Option<Certificates>, TlsProblem> {
             let missing = given.iter().zip(names).find(|(is_given, _)| !**is_given);
             let setting = missing.map_or(certificate.setting, |(_, name)| name);
             let detail = format!("not set: give {}, or none of them", names.join(", "));
-            Err(TlsProblem { setting, path: PathBuf::new(), detail })
+            Err(TlsConfigError { setting, path: PathBuf::new(), detail })
         }
     }
 }
@@ -242,23 +248,23 @@ pub fn load_peers(config: &Config) -> Result<Option<Certificates>, TlsProblem> {
 ///
 /// # Errors
 /// Fails if a certificate or key file is invalid. The error identifies the file.
-pub fn secure_peers(config: &Config) -> Result<Option<PeerTls>, TlsProblem> {
-    let secured = load_peers(config)?.map(PeerTls::new).transpose();
+pub fn build_peer_tls(config: &Config) -> Result<Option<PeerTls>, TlsConfigError> {
+    let secured = load_peer_certificates(config)?.map(PeerTls::new).transpose();
     secured.map_err(|error| peer_problem(config, error))
 }
 
-fn peer_problem(config: &Config, error: rustls::Error) -> TlsProblem {
+fn peer_problem(config: &Config, error: rustls::Error) -> TlsConfigError {
     let [certificate, key, _] = peer_files(config);
     unusable(certificate, key, error)
 }
 
 /// Returns the peer TLS files: this node's certificate, its key, and the CA bundle for verifying
 /// other nodes.
-fn peer_files(config: &Config) -> [Named<'_>; 3] {
+fn peer_files(config: &Config) -> [TlsFile<'_>; 3] {
     [
-        Named::of("peer-tls-cert-file", config.peer_tls_cert_file.as_ref()),
-        Named::of("peer-tls-key-file", config.peer_tls_key_file.as_ref()),
-        Named::of("peer-tls-ca-cert-file", config.peer_tls_ca_cert_file.as_ref()),
+        TlsFile::from_setting("peer-tls-cert-file", config.peer_tls_cert_file.as_ref()),
+        TlsFile::from_setting("peer-tls-key-file", config.peer_tls_key_file.as_ref()),
+        TlsFile::from_setting("peer-tls-ca-cert-file", config.peer_tls_ca_cert_file.as_ref()),
     ]
 }
 
@@ -271,11 +277,11 @@ fn versions(config: &Config) -> Vec<&'static SupportedProtocolVersion> {
 }
 
 /// Builds the client certificate verifier selected by `tls-auth-clients`.
-fn verifier(config: &Config) -> Result<Arc<dyn ClientCertVerifier>, TlsProblem> {
+fn verifier(config: &Config) -> Result<Arc<dyn ClientCertVerifier>, TlsConfigError> {
     if config.tls_auth_clients == ClientCertificates::No {
         return Ok(WebPkiClientVerifier::no_client_auth());
     }
-    let authority = Named::of("tls-ca-cert-file", config.tls_ca_cert_file.as_ref());
+    let authority = TlsFile::from_setting("tls-ca-cert-file", config.tls_ca_cert_file.as_ref());
     let roots = authority.roots()?;
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let mut builder = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);

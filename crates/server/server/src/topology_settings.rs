@@ -32,7 +32,7 @@ pub(crate) fn compare_and_swap(
     }
     let node = cluster.node.get().ok_or(LOADING)?;
     let request = AdminRequest::SetSetting { name: name.to_owned(), old: old.clone(), new };
-    node.request(request).map_err(command_error)?;
+    node.execute_admin_request(request).map_err(command_error)?;
     await_other(cluster, name, old.as_deref());
     Ok(())
 }
@@ -41,11 +41,21 @@ pub(crate) fn compare_and_swap(
 ///
 /// # Errors
 /// Fails if the value is different, or if the meta group has no leader.
-pub(crate) fn confirm(cluster: &ClusterHandle, name: &str, value: String) -> CommandResult {
+pub(crate) fn confirm_with_leader(
+    cluster: &ClusterHandle,
+    name: &str,
+    value: String,
+) -> CommandResult {
     let old = Some(value.clone());
     let new = Some(value);
     let request = AdminRequest::SetSetting { name: name.to_owned(), old, new };
-    cluster.node.get().ok_or(LOADING)?.request(request).map(drop).map_err(command_error)
+    cluster
+        .node
+        .get()
+        .ok_or(LOADING)?
+        .execute_admin_request(request)
+        .map(drop)
+        .map_err(command_error)
 }
 
 /// Replaces a value with the result of `compute`, retrying if it was changed concurrently or this
@@ -71,7 +81,7 @@ pub(crate) fn update(
 
 /// Sends the latest topology to all reachable nodes. The others receive it later through
 /// heartbeats.
-pub(crate) fn broadcast(cluster: &ClusterHandle) {
+pub(crate) fn broadcast_topology(cluster: &ClusterHandle) {
     if let Some((node, member)) = cluster.node.get().and_then(|it| Some((it, it.member()?))) {
         node.runtime_handle().block_on(member.broadcast_topology());
     }

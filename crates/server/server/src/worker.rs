@@ -57,9 +57,9 @@ use aryavarth_connections::net::handle::{Waker, WorkerHandle, WorkerMessage};
 use aryavarth_connections::net::listener::Listener;
 use aryavarth_connections::net::{ColdReadDetector, Workers};
 #[cfg(feature = "simulation")]
-pub(crate) use manual::{IdleState, ManualWorker};
+pub(crate) use manual::{IdleReason, ManualWorker};
 #[cfg(feature = "simulated-cluster")]
-pub(crate) use simulated::serve_simulated;
+pub(crate) use simulated::start_simulated_worker;
 
 use std::collections::VecDeque;
 use std::io;
@@ -77,11 +77,11 @@ use mio::{Events, Poll, Token};
 use self::accept::Acceptor;
 use self::connection::{Connection, MAX_UNAUTHENTICATED_INPUT, READ_SIZE, ReadOutcome};
 use self::connections::Connections;
-use self::deliver::Deliveries;
+use self::deliver::DeliveryQueue;
 use self::ready::SchedulingClass;
 use self::requests::evaluate;
 use self::subscriptions::SubscriptionCheck;
-use crate::dispatch::Wait;
+use crate::dispatch::WaitCondition;
 use crate::error::{Error, Result};
 use crate::jobs::PendingFetches;
 use crate::run::RequestExecutor;
@@ -104,7 +104,7 @@ pub struct Worker {
     connections: Connections,
     /// Messages from other threads that have been received but not yet handled.
     inbox: VecDeque<WorkerMessage>,
-    deliveries: Deliveries,
+    deliveries: DeliveryQueue,
     subscription_check: SubscriptionCheck,
     /// Connections that are blocked until a deadline passes or a condition, such as a key lock,
     /// clears.
@@ -171,7 +171,7 @@ impl Worker {
             progress: server.watchdog.track(Activity::Worker),
             server,
             inbox: VecDeque::new(),
-            deliveries: Deliveries::default(),
+            deliveries: DeliveryQueue::default(),
             subscription_check: SubscriptionCheck::default(),
             blocked: Vec::new(),
             scratch: vec![0; READ_SIZE],
@@ -227,7 +227,7 @@ impl Worker {
         if is_busy {
             return Duration::ZERO;
         }
-        let now = clock::monotonic();
+        let now = clock::monotonic_now();
         let until =
             |token: &usize| Some(slab.get(*token)?.blocked_on?.deadline()?.saturating_sub(now));
         let key_deadline = key_deadlines.first().map(|(moment, _)| moment.saturating_sub(now));
@@ -238,20 +238,20 @@ impl Worker {
     /// Runs one iteration of the event loop: evaluates requests, proposes their writes, and sends
     /// replies.
     fn round(&mut self) {
-        let now = clock::monotonic();
+        let now = clock::monotonic_now();
         self.resume_blocked(now);
         self.expire_key_waits(now);
         let mut ready = self.serve_some(SchedulingClass::Light, now);
         ready.extend(self.serve_some(SchedulingClass::Heavy, now));
         let commit = self.propose(&ready);
         if !ready.is_empty() {
-            let evaluated = clock::monotonic();
-            ready.iter().for_each(|token| self.connections.send(*token, evaluated));
+            let evaluated = clock::monotonic_now();
+            ready.iter().for_each(|token| self.connections.send_replies(*token, evaluated));
         }
         if commit == Commit::Here {
             self.commit();
         }
-        self.connections.send_completed();
+        self.connections.send_completed_replies();
         self.publish_expired_keys();
         self.subscription_check.advance(&mut self.connections);
         self.connections.send_messages();
@@ -261,15 +261,15 @@ impl Worker {
             self.connections.enforce_limits(now);
             self.acceptor.retry(&mut self.connections);
             self.subscription_check.begin(&self.connections);
-            self.check_key_waits();
-            self.check_awaited_queues();
+            self.cancel_stale_key_waits();
+            self.recheck_blocked_clients();
             if self.number == 0 {
                 self.server.collect_peer_traffic();
                 self.server.stats.sample(now);
                 self.server.check_leaders_and_expiry();
                 self.server.remove_stale_cursors();
                 self.has_expired_keys = true;
-                self.server.tls.expiries().warn(now);
+                self.server.tls.certificate_expiries().log_expiry_warnings(now);
             }
         }
         self.connections.ready.queue(SchedulingClass::Light).recycle_buffer(ready);
@@ -288,7 +288,7 @@ impl Worker {
         let waits = server
             .log
             .sync_queue
-            .push_without_waking(|| server.data.propose_touched(&self.touched));
+            .push_without_waking(|| server.data.propose_batches_in_queues(&self.touched));
         if !waits {
             return Commit::Elsewhere;
         }
@@ -314,11 +314,11 @@ impl Worker {
     /// Serves connections from one ready queue for about a millisecond, and returns those served.
     /// The rest are left for the next round.
     fn serve_some(&mut self, weight: SchedulingClass, now: Duration) -> Vec<usize> {
-        let mut ready = self.connections.ready.queue(weight).take();
+        let mut ready = self.connections.ready.queue(weight).take_all();
         if ready.is_empty() {
             return ready;
         }
-        let begun = clock::monotonic();
+        let begun = clock::monotonic_now();
         let mut turn_begun = begun;
         for served in 0..ready.len() {
             if turn_begun.saturating_sub(begun) >= STEP {
@@ -330,10 +330,10 @@ impl Worker {
             let Some(connection) = self.connections.slab.get_mut(token) else { continue };
             connection.listed = false;
             let received = self.serve(token, now);
-            if self.connections.slab.get(token).is_some_and(Connection::has_long_output) {
+            if self.connections.slab.get(token).is_some_and(Connection::has_large_output) {
                 self.connections.send_large_output(token);
             }
-            let ended = clock::monotonic();
+            let ended = clock::monotonic_now();
             let turn = ended.saturating_sub(std::mem::replace(&mut turn_begun, ended));
             if (received > 0 || turn >= STEP)
                 && let Some(connection) = self.connections.slab.get_mut(token)
@@ -348,9 +348,9 @@ impl Worker {
     /// Publishes key expiry events for about one [`STEP`].
     fn publish_expired_keys(&mut self) {
         if self.has_expired_keys && !self.server.notifier.is_congested() {
-            let begun = clock::monotonic();
-            while self.has_expired_keys && clock::monotonic().saturating_sub(begun) < STEP {
-                self.has_expired_keys = self.server.notifier.publish_expired();
+            let begun = clock::monotonic_now();
+            while self.has_expired_keys && clock::monotonic_now().saturating_sub(begun) < STEP {
+                self.has_expired_keys = self.server.notifier.publish_expiry_events();
             }
         }
     }
@@ -360,7 +360,7 @@ impl Worker {
     /// Reads requests, and evaluates those that are complete. Returns how many bytes it has read.
     fn serve(&mut self, token: usize, now: Duration) -> usize {
         let connection = &mut self.connections.slab[token];
-        if matches!(connection.blocked_on, Some(Wait::Tunnel)) {
+        if matches!(connection.blocked_on, Some(WaitCondition::Tunnel)) {
             let received = connection.forward_input_to_tunnel(&mut self.scratch);
             self.record_received(token, received, now);
             return received;
@@ -443,12 +443,12 @@ impl Worker {
         self.record_received(token, received, now);
         let server = &self.server;
         let connections = &mut self.connections;
-        connections.update_memory(token);
+        connections.update_memory_usage(token);
         let connection = &mut connections.slab[token];
         let mut limit = server.config.hot_settings().query_buffer_limit();
         if connection.is_unauthenticated() {
             limit = limit.min(MAX_UNAUTHENTICATED_INPUT);
-            connection.limit_unauthenticated();
+            connection.enforce_unauthenticated_limits();
         }
         let is_limited = !connection.session.request_origin().is_trusted();
         if is_limited && connection.input.len() + connection.session.memory_usage() > limit {
@@ -462,9 +462,11 @@ impl Worker {
         }
         match connection.blocked_on {
             _ if connection.disconnected_while_blocked() => connection.close_after_replies(),
-            Some(wait) if wait.is_polled() => self.blocked.push(token),
-            Some(Wait::Keys(Some(moment))) => _ = connections.key_deadlines.insert((moment, token)),
-            Some(Wait::Tunnel) => connections.mark_ready(token),
+            Some(wait) if wait.needs_polling() => self.blocked.push(token),
+            Some(WaitCondition::Keys(Some(moment))) => {
+                _ = connections.key_deadlines.insert((moment, token))
+            }
+            Some(WaitCondition::Tunnel) => connections.mark_ready(token),
             // Requeue the connection only if its socket may have more data. Otherwise an incomplete
             // request waits for the next event.
             None if connection.readable
@@ -484,10 +486,10 @@ impl Worker {
         }
         for token in std::mem::take(&mut self.blocked) {
             let Some(connection) = self.connections.slab.get_mut(token) else { continue };
-            let Some(wait) = connection.blocked_on.filter(|wait| wait.is_polled()) else {
+            let Some(wait) = connection.blocked_on.filter(|wait| wait.needs_polling()) else {
                 continue;
             };
-            if wait.is_over(&self.server, &self.connections.handle, now) {
+            if wait.has_finished(&self.server, &self.connections.handle, now) {
                 if !connection.disconnected_while_blocked() {
                     connection.blocked_on = None;
                 }

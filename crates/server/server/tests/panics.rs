@@ -22,7 +22,7 @@ use aryavarth_base::containment::{contain_panic, record_panic};
 use aryavarth_node::StartupMode;
 use aryavarth_os::logging;
 use aryavarth_os::panics::exit_on_panic;
-use aryavarth_server::{start_node, start_on};
+use aryavarth_server::{start_node, start_with_disk};
 use aryavarth_settings::{Config, ConfigSources};
 use aryavarth_testkit::{Connection, TIMEOUT, TestCluster, TestServer, free_port};
 use aryavarth_topology::{ReplicationFactor, Sharding};
@@ -174,11 +174,12 @@ fn careless_child() {
             let disk = Arc::new(PanickingDisk::new(Arc::new(OsDisk::new())));
             let setup = TestServer::new().set("admin-address", "127.0.0.1:0");
             let server = InProcessServer::start_with_launcher(setup, |config, sources| {
-                start_on(disk.clone(), config, sources)
+                start_with_disk(disk.clone(), config, sources)
             });
-            disk.panic_in("aryavarth-admin");
+            disk.inject_panic_in_thread("aryavarth-admin");
             let mut admin =
-                TcpStream::connect(server.running().unwrap().admin_address().unwrap()).unwrap();
+                TcpStream::connect(server.running_server().unwrap().admin_address().unwrap())
+                    .unwrap();
             admin.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").unwrap();
             let _ = admin.read_to_end(&mut Vec::new());
         }
@@ -193,7 +194,7 @@ fn crashing_child() {
     }
     let mut config = Config::default();
     logging::open_log(config.logfile.insert("log".into())).unwrap();
-    aryavarth_os::crashes::log_crashes(&config).unwrap();
+    aryavarth_os::crashes::install_crash_handlers(&config).unwrap();
     match std::env::var(CRASH).unwrap().as_str() {
         "SIGSEGV" => _ = std::thread::spawn(|| recurse(1)).join(),
         _ => _ = black_box(Vec::<u8>::with_capacity(1 << 60)),
@@ -219,11 +220,11 @@ fn child() {
     logging::init(&config, logging::ConsoleStream::Stderr).unwrap();
     exit_on_panic(EXIT_CODE);
     let disk = PanickingDisk::new(Arc::new(OsDisk::new()));
-    let running = start_on(Arc::new(disk.clone()), config, &sources).unwrap();
+    let running = start_with_disk(Arc::new(disk.clone()), config, &sources).unwrap();
     let client = SocketAddr::from(([127, 0, 0, 1], port));
     let admin = running.admin_address().unwrap();
     ask(client, "SET key value\r\n");
-    disk.panic_in(&thread);
+    disk.inject_panic_in_thread(&thread);
     let begun = Instant::now();
     while begun.elapsed() < TIMEOUT {
         ask(client, &format!("SET key {}\r\nKEYS *\r\n", "x".repeat(8192)));

@@ -26,7 +26,7 @@ impl SettingConflict {
     /// Converts the conflict into a startup error that points to where the setting was given.
     pub fn to_config_problem(&self, config: &Config) -> ConfigProblem {
         ConfigProblem {
-            place: config.origin_of(self.setting),
+            place: config.setting_origin(self.setting),
             setting: Some(self.setting.to_owned()),
             what: self.what.to_owned(),
             advice: Some(self.advice.to_owned()),
@@ -160,24 +160,24 @@ impl Config {
     }
 
     /// Returns the `save` setting if the operator set it explicitly.
-    pub fn explicit_save(&self) -> Option<&SavePoints> {
-        (self.origin_of("save") != SettingOrigin::Default).then_some(&self.save)
+    pub fn configured_save_points(&self) -> Option<&SavePoints> {
+        (self.setting_origin("save") != SettingOrigin::Default).then_some(&self.save)
     }
 
     /// Returns the `appendonly` setting if the operator set it explicitly.
-    pub fn explicit_appendonly(&self) -> Option<Switch> {
-        (self.origin_of("appendonly") != SettingOrigin::Default).then_some(self.appendonly)
+    pub fn configured_appendonly(&self) -> Option<Switch> {
+        (self.setting_origin("appendonly") != SettingOrigin::Default).then_some(self.appendonly)
     }
 
     /// Returns whether the operator explicitly disabled both RDB and AOF persistence.
     pub fn disables_persistence(&self) -> bool {
-        self.explicit_save().is_some_and(SavePoints::is_empty)
-            && self.explicit_appendonly() == Some(Switch::No)
+        self.configured_save_points().is_some_and(SavePoints::is_empty)
+            && self.configured_appendonly() == Some(Switch::No)
     }
 
     /// Returns the maximum number of connections to the Sentinel port, or 0 if that port is
     /// disabled.
-    pub fn sentinel_connections(&self) -> u32 {
+    pub fn max_sentinel_connections(&self) -> u32 {
         if self.sentinel_port == 0 { 0 } else { self.sentinel_maxclients }
     }
 

@@ -29,7 +29,7 @@ macro_rules! settings {
             /// Redis options that are accepted for compatibility but have no effect.
             pub redis: RedisOptions,
             /// Where each explicitly configured setting came from.
-            pub(super) origins: Origins,
+            pub(super) origins: SettingOrigins,
         }
 
         impl Default for Config {
@@ -37,7 +37,7 @@ macro_rules! settings {
                 Config {
                     $($($field: $default,)*)*
                     redis: RedisOptions::default(),
-                    origins: Origins::default(),
+                    origins: SettingOrigins::default(),
                 }
             }
         }

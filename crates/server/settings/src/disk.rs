@@ -32,7 +32,7 @@ pub fn read_text(path: &Path) -> io::Result<String> {
 
 /// Logs a warning if a file that contains secrets is world-readable.
 #[expect(clippy::disallowed_methods, reason = "the file is no part of the store")]
-pub fn warn_if_public(setting: &'static str, path: &Path) {
+pub fn warn_if_world_readable(setting: &'static str, path: &Path) {
     let is_public = |file: fs::Metadata| file.permissions().mode() & 0o004 != 0;
     if fs::metadata(path).is_ok_and(is_public) {
         let file = path.display();
@@ -47,13 +47,13 @@ pub fn warn_if_public(setting: &'static str, path: &Path) {
 /// Fails if the path is not a regular file. That includes symbolic links, which could point to
 /// another user's file. After an error, the file is unchanged.
 pub fn replace_file(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    replace_checked(path, bytes, |_| Ok(()))
+    replace_file_validated(path, bytes, |_| Ok(()))
 }
 
 /// Like [`replace_file`], but first calls `check` on the temporary file, and keeps the old contents
 /// if that fails.
 #[expect(clippy::disallowed_methods, reason = "the file is no part of the store")]
-pub(crate) fn replace_checked(
+pub(crate) fn replace_file_validated(
     path: &Path,
     bytes: &[u8],
     check: impl FnOnce(&Path) -> io::Result<()>,

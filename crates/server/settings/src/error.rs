@@ -90,9 +90,9 @@ impl std::error::Error for ConfigError {}
 
 /// Records where each explicitly configured setting came from.
 #[derive(Clone, Debug, Default)]
-pub struct Origins(BTreeMap<&'static str, SettingOrigin>);
+pub struct SettingOrigins(BTreeMap<&'static str, SettingOrigin>);
 
-impl Origins {
+impl SettingOrigins {
     /// Records the origin of a setting, replacing any earlier one.
     pub fn record(&mut self, name: &'static str, place: SettingOrigin) {
         self.0.insert(name, place);

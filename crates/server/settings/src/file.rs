@@ -7,7 +7,7 @@ use toml::de::{DeTable, DeValue};
 use super::error::{ConfigProblem, SettingOrigin};
 use super::kind::TomlValue;
 use super::redis::{self, RedisOption};
-use super::setting::{Section, Setting, unknown_setting};
+use super::setting::{Section, Setting, unknown_setting_error};
 use super::table::Config;
 
 /// The contents of a configuration file, together with its path for error messages.
@@ -78,7 +78,7 @@ impl ConfigFileText {
             }
             return Err(match value {
                 DeValue::Table(_) => flat(place, name),
-                _ => unknown_setting(place, name, |setting| setting.name.to_owned()),
+                _ => unknown_setting_error(place, name, |setting| setting.name.to_owned()),
             });
         };
         let taken = match (setting.section, as_text(value)) {
@@ -97,7 +97,7 @@ impl ConfigFileText {
             Err(refusal) => {
                 let number = value.as_integer().map(ToString::to_string);
                 let shown = value.as_str().or(number.as_deref());
-                Err(setting.invalid_value_problem(at_value, shown, &refusal))
+                Err(setting.invalid_value_error(at_value, shown, &refusal))
             }
         }
     }

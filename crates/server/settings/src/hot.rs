@@ -120,7 +120,7 @@ impl HotSettings {
         }
     }
 
-    pub fn read_confirmation(&self) -> Reads {
+    pub fn read_confirmation_mode(&self) -> Reads {
         match self.reads_ask.load(Ordering::Relaxed) {
             true => Reads::ReadIndex,
             false => Reads::Lease,
@@ -209,7 +209,7 @@ impl HotSettings {
     /// Returns `slowlog-log-slower-than`, or `None` if the slow log is disabled.
     #[inline]
     pub fn slowlog_threshold(&self) -> Option<Duration> {
-        Microseconds(self.slow_from.load(Ordering::Relaxed)).non_negative()
+        Microseconds(self.slow_from.load(Ordering::Relaxed)).non_negative_duration()
     }
 
     pub fn slowlog_max_len(&self) -> usize {

@@ -24,11 +24,11 @@ pub struct TomlValue<'a> {
 impl TomlValue<'_> {
     /// Returns the value as a string, or fails if it has another type.
     pub fn text(&self) -> Result<&str, InvalidValue> {
-        self.value.as_str().ok_or_else(|| self.wrong_type())
+        self.value.as_str().ok_or_else(|| self.wrong_type_error())
     }
 
     /// Returns the error to report when this value has the wrong TOML type.
-    pub fn wrong_type(&self) -> InvalidValue {
+    pub fn wrong_type_error(&self) -> InvalidValue {
         InvalidValue::Type(match self.value {
             DeValue::String(_) => "a string",
             DeValue::Integer(_) => "a number",
@@ -100,7 +100,7 @@ pub fn toml_string_array<'a>(texts: impl Iterator<Item = &'a str>) -> String {
 }
 
 /// Splits `text` on whitespace and parses each item.
-pub fn parse_each<T>(
+pub fn parse_list<T>(
     text: &str,
     parse: impl Fn(&str) -> Result<T, InvalidValue>,
 ) -> Result<Vec<T>, InvalidValue> {
@@ -138,7 +138,7 @@ pub fn read_toml_integer(
     written: TomlValue<'_>,
     bounds: Option<Bounds>,
 ) -> Result<i64, InvalidValue> {
-    let DeValue::Integer(integer) = written.value else { return Err(written.wrong_type()) };
+    let DeValue::Integer(integer) = written.value else { return Err(written.wrong_type_error()) };
     let number = i64::from_str_radix(integer.as_str(), integer.radix());
     check_bounds(number.map_err(|_| InvalidValue::NotInteger)?, bounds, |bound| bound.to_string())
 }
@@ -266,7 +266,7 @@ impl SettingType for Vec<Address> {
 
     fn parse(text: &str, _: Option<Bounds>) -> Result<Vec<Address>, InvalidValue> {
         let refusal = |error: aryavarth_topology::Error| InvalidValue::other(error.to_string());
-        parse_each(&text.replace(',', " "), |word| word.parse().map_err(refusal))
+        parse_list(&text.replace(',', " "), |word| word.parse().map_err(refusal))
     }
 
     fn read(written: TomlValue<'_>, bounds: Option<Bounds>) -> Result<Vec<Address>, InvalidValue> {

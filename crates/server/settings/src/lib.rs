@@ -51,25 +51,26 @@ pub mod units;
 mod tests;
 
 pub use arguments::{ServerArguments, ServerTask, add_server_arguments};
-pub use disk::{replace_file, warn_if_public};
+pub use disk::{replace_file, warn_if_world_readable};
 pub use error::{ConfigError, ConfigProblem, SettingOrigin};
 pub use hot::{HotSettings, MAX_CLUSTERED_VALUE};
 pub use kind::is_url;
-pub use live::{ChangeRejected, ConfigChanges, LiveConfig, SetError, is_secret};
+pub use live::{ConfigChanges, LiveConfig, RejectedChangeError, SetError, is_secret};
 pub use load::{ConfigSources, FILE_VARIABLE};
 pub use page::{render_settings_reference, sample_config_file};
 pub use redis::{
-    NO_SENTINEL, RedisArguments, RedisInvocation, RedisOptions, SEARCH_NAMES, search_setting,
+    RedisArguments, RedisInvocation, RedisOptions, SEARCH_NAMES, SENTINEL_UNSUPPORTED_MESSAGE,
+    search_setting,
 };
-pub use rewrite::{RewriteError, UserRewrite};
+pub use rewrite::{RewriteError, UserRewritePolicy};
 pub use setting::{Bounds, CommandLineFlag, Mutability, PREFIX, Secrecy, Section, Setting, flags};
-pub use shared::{Assignments, cluster_wide_name};
+pub use shared::{Assignments, cluster_setting_name};
 pub use table::{Config, SETTINGS};
 pub use types::{
-    AofFolder, AofName, BindAddress, Bytes, ChannelsOfNewUsers, ClientCertificates, ConsoleReach,
-    DisklessLoad, EnabledFor, EvictionPolicy, FileMode, HostName, KeyEvents, LogFormat, LogLevel,
-    MasterName, Microseconds, Milliseconds, OnCorruption, OnTimeout, OnUnavailable, OutputLimit,
-    OutputLimits, Percentiles, RdbFormat, RdbName, Reads, ReplicaFormat, ReplicaOfAddress,
-    ReplicaReads, Routing, SavePoints, Seconds, Secret, ShutdownFlag, ShutdownFlags, SizeOrPercent,
-    Switch, TimeSpan, TlsVersion, UserLine,
+    AclUserDefinition, AofFolder, AofName, BindAddress, BindFailurePolicy, Bytes,
+    ChannelsOfNewUsers, ClientCertificates, ConsoleReach, DisklessLoad, EnabledFor, EvictionPolicy,
+    FileMode, HostName, KeyEvents, LogFormat, LogLevel, MasterName, Microseconds, Milliseconds,
+    OnCorruption, OnTimeout, OutputLimit, OutputLimits, Percentiles, RdbFormat, RdbName, Reads,
+    ReplicaFormat, ReplicaOfAddress, ReplicaReads, Routing, SavePoints, Seconds, Secret,
+    ShutdownFlag, ShutdownFlags, SizeOrPercent, Switch, TimeSpan, TlsVersion,
 };

@@ -75,7 +75,7 @@ impl ConfigChanges {
 
 /// The error returned when the server cannot apply an otherwise valid configuration change.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ChangeRejected {
+pub struct RejectedChangeError {
     /// The setting that prevents the change.
     pub setting: &'static str,
     /// A one-line explanation for the client.
@@ -211,7 +211,7 @@ impl LiveConfig {
         hot.update_from(&config);
         // The path must not depend on the working directory.
         let file = config_file_path(sources).map(|path| std::path::absolute(&path).unwrap_or(path));
-        let password_given = config.origin_of("requirepass");
+        let password_given = config.setting_origin("requirepass");
         let current = RwLock::new(Arc::new(config));
         let changed = Mutex::new(BTreeSet::new());
         LiveConfig { hot, current, sources: sources.clone(), file, changed, password_given }
@@ -246,7 +246,7 @@ impl LiveConfig {
     }
 
     /// Returns the path of the configuration file, if there is one.
-    pub fn file(&self) -> Option<&std::path::Path> {
+    pub fn file_path(&self) -> Option<&std::path::Path> {
         self.file.as_deref()
     }
 
@@ -286,7 +286,7 @@ impl LiveConfig {
     pub fn set(
         &self,
         pairs: &[(&[u8], &[u8])],
-        act: impl FnOnce(&ConfigChanges) -> Result<(), ChangeRejected>,
+        act: impl FnOnce(&ConfigChanges) -> Result<(), RejectedChangeError>,
     ) -> Result<ConfigChanges, SetError> {
         let mut changed = self.changed.lock();
         let changes = self.apply_change(pairs, act)?;
@@ -307,7 +307,7 @@ impl LiveConfig {
     pub(super) fn apply_change(
         &self,
         pairs: &[(&[u8], &[u8])],
-        act: impl FnOnce(&ConfigChanges) -> Result<(), ChangeRejected>,
+        act: impl FnOnce(&ConfigChanges) -> Result<(), RejectedChangeError>,
     ) -> Result<ConfigChanges, SetError> {
         let before = self.snapshot();
         let targets = resolve_setting_names(pairs, &before)?;

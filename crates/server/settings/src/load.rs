@@ -19,10 +19,10 @@ use super::error::{ConfigError, ConfigProblem, SettingOrigin};
 use super::file::ConfigFileText;
 use super::image::{IMAGE_VARIABLE, ImageConfig};
 use super::protection::{
-    LOGIN_VARIABLES, ProtectionRequest, certificate_request, native_protection_requests,
+    LOGIN_VARIABLES, SecurityRequirement, explicit_security_requirements, implied_tls_requirement,
 };
 use super::redis::{self, RedisArguments};
-use super::setting::{Mutability, PREFIX, Setting, unknown_setting};
+use super::setting::{Mutability, PREFIX, Setting, unknown_setting_error};
 use super::table::Config;
 use super::types::{BindAddress, Bytes, Switch};
 
@@ -63,7 +63,7 @@ pub struct ConfigSources {
 impl ConfigSources {
     /// Removes the environment variables that ask for security features, such as a password. Tools
     /// that only read the settings, such as the health check, do not need them.
-    pub fn remove_protection_requests(&mut self) {
+    pub fn remove_security_env_vars(&mut self) {
         let asks =
             |name: &OsStr| name == IMAGE_VARIABLE || LOGIN_VARIABLES.iter().any(|it| name == *it);
         self.environment.retain(|(name, _)| !asks(name));
@@ -90,12 +90,12 @@ impl Config {
         for (name, value) in &sources.flags {
             problems.extend(take_flag(&mut config, name, value).err());
         }
-        let mut requests = native_protection_requests(&config, &sources.environment);
+        let mut requests = explicit_security_requirements(&config, &sources.environment);
         match take_redis_options(&mut config, sources) {
             Ok(more) => requests.extend(more),
             Err(more) => problems.extend(more),
         }
-        requests.extend(certificate_request(&config));
+        requests.extend(implied_tls_requirement(&config));
         if config.replicated == Switch::Yes {
             config.cluster = Switch::Yes;
         }
@@ -107,7 +107,7 @@ impl Config {
                 .map(|mismatch| mismatch.to_config_problem(&config))
                 .collect();
             problems.extend(
-                requests.into_iter().filter_map(|request| request.problem_if_unmet(&config)),
+                requests.into_iter().filter_map(|request| request.error_if_not_enabled(&config)),
             );
         }
         config.apply_cluster_defaults();
@@ -122,7 +122,7 @@ impl Config {
 
     /// Applies the defaults that differ for cluster nodes.
     fn apply_cluster_defaults(&mut self) {
-        let is_free = self.origin_of("checkpoint-interval") == SettingOrigin::Default;
+        let is_free = self.setting_origin("checkpoint-interval") == SettingOrigin::Default;
         if self.cluster == Switch::Yes && is_free {
             self.checkpoint_interval = CHECKPOINT_INTERVAL_IN_CLUSTER;
         }
@@ -137,7 +137,7 @@ impl Config {
     }
 
     /// Returns where a setting was configured, for use in later error messages.
-    pub fn origin_of(&self, name: &str) -> SettingOrigin {
+    pub fn setting_origin(&self, name: &str) -> SettingOrigin {
         self.origins.get(name)
     }
 }
@@ -164,7 +164,7 @@ fn toml_file(sources: &ConfigSources) -> Option<PathBuf> {
 fn take_redis_options(
     config: &mut Config,
     sources: &ConfigSources,
-) -> Result<Vec<ProtectionRequest>, Vec<ConfigProblem>> {
+) -> Result<Vec<SecurityRequirement>, Vec<ConfigProblem>> {
     let image = ImageConfig::read(&sources.environment).map_err(|problem| vec![problem])?;
     let directives = image.as_ref().map(|image| (&image.defaults[..], &image.overrides[..]));
     let (defaults, overrides) = directives.unwrap_or_default();
@@ -189,7 +189,7 @@ fn take_variable(config: &mut Config, name: &OsStr, value: &OsStr) -> Result<(),
     let setting =
         Setting::find(&rest.replace('_', "-")).filter(|found| found.env_var_name() == name);
     let Some(setting) = setting else {
-        return Err(unknown_setting(place, rest, Setting::env_var_name));
+        return Err(unknown_setting_error(place, rest, Setting::env_var_name));
     };
     let Some(value) = value.to_str() else {
         let what = "the value is not UTF-8".to_owned();
@@ -230,7 +230,7 @@ fn take_flag(config: &mut Config, name: &str, value: &str) -> Result<(), ConfigP
     }
     match Setting::find(name).filter(|setting| setting.name == name) {
         Some(setting) => assign(config, setting, value, place),
-        None => Err(unknown_setting(place, name, |setting| format!("--{}", setting.name))),
+        None => Err(unknown_setting_error(place, name, |setting| format!("--{}", setting.name))),
     }
 }
 
@@ -255,7 +255,7 @@ fn assign(
         return Err(ConfigProblem { place, setting: Some(setting.name.to_owned()), what, advice });
     }
     (setting.parse)(config, value, setting.bounds)
-        .map_err(|refusal| setting.invalid_value_problem(place.clone(), Some(value), &refusal))?;
+        .map_err(|refusal| setting.invalid_value_error(place.clone(), Some(value), &refusal))?;
     config.origins.record(setting.name, place);
     Ok(())
 }

@@ -22,7 +22,7 @@ use super::table::Config;
 use super::types::Switch;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Protection {
+pub enum SecurityFeature {
     Password,
     AclFile,
     Tls,
@@ -34,9 +34,9 @@ pub enum Protection {
 
 /// The environment variable names that ask for each security feature. They are normalized by
 /// removing the prefix, separators and a trailing `FILE`.
-const NAMES: [(Protection, &[&str]); 6] = [
+const NAMES: [(SecurityFeature, &[&str]); 6] = [
     (
-        Protection::Password,
+        SecurityFeature::Password,
         &[
             "password",
             "pass",
@@ -51,9 +51,9 @@ const NAMES: [(Protection, &[&str]); 6] = [
             "requirepassword",
         ],
     ),
-    (Protection::AclFile, &["acl", "aclfile"]),
+    (SecurityFeature::AclFile, &["acl", "aclfile"]),
     (
-        Protection::Tls,
+        SecurityFeature::Tls,
         &[
             "tls",
             "ssl",
@@ -68,56 +68,58 @@ const NAMES: [(Protection, &[&str]); 6] = [
             "tlsauthclients",
         ],
     ),
-    (Protection::DisabledCommands, &["disablecommands", "renamecommand"]),
-    (Protection::LocalClients, &["allowremoteconnections"]),
-    (Protection::ClusterSecret, &["clustersecret"]),
+    (SecurityFeature::DisabledCommands, &["disablecommands", "renamecommand"]),
+    (SecurityFeature::LocalClients, &["allowremoteconnections"]),
+    (SecurityFeature::ClusterSecret, &["clustersecret"]),
 ];
 
 /// Command-line options that ask for a security feature when they appear inside an environment
 /// variable's value.
-const OPTIONS: [(Protection, &str); 4] = [
-    (Protection::Password, "--requirepass"),
-    (Protection::AclFile, "--aclfile"),
-    (Protection::Tls, "--tls-port"),
-    (Protection::DisabledCommands, "--rename-command"),
+const OPTIONS: [(SecurityFeature, &str); 4] = [
+    (SecurityFeature::Password, "--requirepass"),
+    (SecurityFeature::AclFile, "--aclfile"),
+    (SecurityFeature::Tls, "--tls-port"),
+    (SecurityFeature::DisabledCommands, "--rename-command"),
 ];
 
-impl Protection {
-    pub fn is_in_force(self, config: &Config) -> bool {
+impl SecurityFeature {
+    pub fn is_enabled_in(self, config: &Config) -> bool {
         match self {
-            Protection::Password => config.has_password() || config.aclfile_requires_login(),
-            Protection::AclFile => config.aclfile.is_some(),
-            Protection::Tls => config.tls_port != 0,
-            Protection::DisabledCommands => !config.redis.renamed_commands.is_empty(),
-            Protection::LocalClients => config.bind.iter().all(|bind| bind.address.is_loopback()),
-            Protection::ClusterSecret => config.cluster_secret_file.is_some(),
-            Protection::SentinelPassword => config.sentinel_password.reveal().is_some(),
+            SecurityFeature::Password => config.has_password() || config.aclfile_requires_login(),
+            SecurityFeature::AclFile => config.aclfile.is_some(),
+            SecurityFeature::Tls => config.tls_port != 0,
+            SecurityFeature::DisabledCommands => !config.redis.renamed_commands.is_empty(),
+            SecurityFeature::LocalClients => {
+                config.bind.iter().all(|bind| bind.address.is_loopback())
+            }
+            SecurityFeature::ClusterSecret => config.cluster_secret_file.is_some(),
+            SecurityFeature::SentinelPassword => config.sentinel_password.reveal().is_some(),
         }
     }
 
     /// Returns a description of the protection and the name of the setting that enables it.
     fn description(self) -> (&'static str, &'static str) {
         match self {
-            Protection::Password => ("a password", "requirepass"),
-            Protection::AclFile => ("a file of users", "aclfile"),
-            Protection::Tls => ("TLS", "tls-port"),
-            Protection::DisabledCommands => ("disabled commands", "rename-command"),
-            Protection::LocalClients => ("local clients only", "bind"),
-            Protection::ClusterSecret => ("a cluster secret", "cluster-secret-file"),
-            Protection::SentinelPassword => ("a Sentinel password", "sentinel-password"),
+            SecurityFeature::Password => ("a password", "requirepass"),
+            SecurityFeature::AclFile => ("a file of users", "aclfile"),
+            SecurityFeature::Tls => ("TLS", "tls-port"),
+            SecurityFeature::DisabledCommands => ("disabled commands", "rename-command"),
+            SecurityFeature::LocalClients => ("local clients only", "bind"),
+            SecurityFeature::ClusterSecret => ("a cluster secret", "cluster-secret-file"),
+            SecurityFeature::SentinelPassword => ("a Sentinel password", "sentinel-password"),
         }
     }
 }
 
 /// A security protection that the operator asked for, and where it was requested.
-pub struct ProtectionRequest(pub Protection, pub SettingOrigin);
+pub struct SecurityRequirement(pub SecurityFeature, pub SettingOrigin);
 
-impl ProtectionRequest {
+impl SecurityRequirement {
     /// Returns an error if `config` does not enable the requested protection.
-    pub fn problem_if_unmet(self, config: &Config) -> Option<ConfigProblem> {
-        let ProtectionRequest(protection, place) = self;
+    pub fn error_if_not_enabled(self, config: &Config) -> Option<ConfigProblem> {
+        let SecurityRequirement(protection, place) = self;
         let (wanted, setting) = protection.description();
-        let advice = match config.origin_of(setting) {
+        let advice = match config.setting_origin(setting) {
             other if other == SettingOrigin::Default || other == place => {
                 format!("set `{setting}`, or remove {place}")
             }
@@ -125,29 +127,30 @@ impl ProtectionRequest {
         };
         let what = format!("asks for {wanted}, but the server would start without this protection");
         let problem = ConfigProblem { place, setting: None, what, advice: Some(advice) };
-        (!protection.is_in_force(config)).then_some(problem)
+        (!protection.is_enabled_in(config)).then_some(problem)
     }
 }
 
 /// Returns the security features, such as a password or TLS, that the server's own configuration
 /// sources ask for. Must be called before the Redis options are applied to `config`.
-pub fn native_protection_requests(
+pub fn explicit_security_requirements(
     config: &Config,
     environment: &[(OsString, OsString)],
-) -> Vec<ProtectionRequest> {
-    use Protection::{AclFile, ClusterSecret, Password, SentinelPassword, Tls};
+) -> Vec<SecurityRequirement> {
+    use SecurityFeature::{AclFile, ClusterSecret, Password, SentinelPassword, Tls};
     let given = [Password, AclFile, Tls, ClusterSecret, SentinelPassword].into_iter();
-    let given = given.filter(|protection| protection.is_in_force(config));
-    let given = given.map(|it| ProtectionRequest(it, config.origin_of(it.description().1)));
-    let mut requests: Vec<ProtectionRequest> =
+    let given = given.filter(|protection| protection.is_enabled_in(config));
+    let given = given.map(|it| SecurityRequirement(it, config.setting_origin(it.description().1)));
+    let mut requests: Vec<SecurityRequirement> =
         given.filter(|it| it.1 != SettingOrigin::Default).collect();
     for (name, value) in environment {
         let name = name.to_string_lossy();
         if LOGIN_VARIABLES.contains(&name.as_ref()) {
-            requests.push(ProtectionRequest(Password, SettingOrigin::Variable(name.into_owned())));
+            requests
+                .push(SecurityRequirement(Password, SettingOrigin::Variable(name.into_owned())));
         } else if !name.starts_with(super::PREFIX) && !is_kubernetes_service_variable(&name, value)
         {
-            requests.extend(implied_protection_requests(
+            requests.extend(implied_security_requirements(
                 &["aryavarth"],
                 &name,
                 &value.to_string_lossy(),
@@ -159,12 +162,12 @@ pub fn native_protection_requests(
 
 /// Returns a request for TLS if a certificate or key is configured but would go unused. Must be
 /// called after all sources have been applied.
-pub fn certificate_request(config: &Config) -> Option<ProtectionRequest> {
-    let is_for_source = config.origin_of("tls-port") != SettingOrigin::Default
+pub fn implied_tls_requirement(config: &Config) -> Option<SecurityRequirement> {
+    let is_for_source = config.setting_origin("tls-port") != SettingOrigin::Default
         || config.tls_replication == Switch::Yes;
     let files = [("tls-cert-file", &config.tls_cert_file), ("tls-key-file", &config.tls_key_file)];
     let (setting, _) = files.into_iter().find(|(_, path)| path.is_some() && !is_for_source)?;
-    Some(ProtectionRequest(Protection::Tls, config.origin_of(setting)))
+    Some(SecurityRequirement(SecurityFeature::Tls, config.setting_origin(setting)))
 }
 
 /// The variables that hold the command-line client's credentials. An operator who sets them on a
@@ -174,11 +177,11 @@ pub const LOGIN_VARIABLES: [&str; 2] = ["ARYAVARTH_PASSWORD", "ARYAVARTH_USER"];
 /// Returns the security features that an environment variable appears to ask for. A variable
 /// qualifies if its name resembles a known one, even with a misspelled prefix, or if its value
 /// contains a security option.
-pub fn implied_protection_requests(
+pub fn implied_security_requirements(
     prefixes: &[&str],
     name: &str,
     value: &str,
-) -> Vec<ProtectionRequest> {
+) -> Vec<SecurityRequirement> {
     let lower = name.trim().to_ascii_lowercase();
     let after_similar_prefix = || {
         let (first, rest) = lower.split_once(['_', '-', '.'])?;
@@ -195,8 +198,8 @@ pub fn implied_protection_requests(
         *known == rest
             || (known.len() > 6 && closest_match(rest, [*known, &with_file].into_iter()).is_some())
     };
-    let is_wanted = |protection: Protection| match protection {
-        Protection::LocalClients => parse_switch(value) == Some(Switch::No),
+    let is_wanted = |protection: SecurityFeature| match protection {
+        SecurityFeature::LocalClients => parse_switch(value) == Some(Switch::No),
         _ => !value.is_empty() && parse_switch(value) != Some(Switch::No),
     };
     let by_name = NAMES.iter().filter(|(it, names)| is_wanted(*it) && names.iter().any(is_like));
@@ -206,7 +209,7 @@ pub fn implied_protection_requests(
         .filter(|(_, option)| words.windows(2).any(|pair| pair[0] == *option && pair[1] != "0"));
     let protections = by_name.map(|row| row.0).chain(by_value.map(|row| row.0));
     protections
-        .map(|protection| ProtectionRequest(protection, SettingOrigin::Variable(name.to_owned())))
+        .map(|protection| SecurityRequirement(protection, SettingOrigin::Variable(name.to_owned())))
         .collect()
 }
 
@@ -237,10 +240,10 @@ impl Config {
 
     /// Returns the name of an enabled setting that restricts client access, if any. An attacker
     /// could bypass such a setting by joining the cluster as a node.
-    pub fn client_protection(&self) -> Option<&'static str> {
-        use Protection::{AclFile, DisabledCommands, LocalClients, SentinelPassword, Tls};
+    pub fn active_access_control_setting(&self) -> Option<&'static str> {
+        use SecurityFeature::{AclFile, DisabledCommands, LocalClients, SentinelPassword, Tls};
         let has_remote_peers = self.peer_address.is_some_and(|peer| !peer.ip().is_loopback());
-        let row = |it: Protection| (it.is_in_force(self), it.description().1);
+        let row = |it: SecurityFeature| (it.is_enabled_in(self), it.description().1);
         let settings = [
             (self.requirepass.reveal().is_some(), "requirepass"),
             (!self.user.is_empty(), "user"),
@@ -249,7 +252,7 @@ impl Config {
             row(DisabledCommands),
             row(SentinelPassword),
             (has_remote_peers && self.protected_mode == Switch::Yes, "protected-mode"),
-            (has_remote_peers && LocalClients.is_in_force(self), "bind"),
+            (has_remote_peers && LocalClients.is_enabled_in(self), "bind"),
         ];
         settings.into_iter().find_map(|(is_set, name)| is_set.then_some(name))
     }

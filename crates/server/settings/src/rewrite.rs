@@ -28,7 +28,7 @@ const HEADING: &str = "# Written by CONFIG REWRITE";
 
 /// What `CONFIG REWRITE` does with the users defined in the file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum UserRewrite {
+pub enum UserRewritePolicy {
     /// Leaves the users alone, because they are unchanged or stored in an `aclfile`.
     Keep,
     /// Replaces the users with these definitions, each written like the arguments of `ACL SETUSER`.
@@ -61,7 +61,7 @@ impl std::error::Error for RewriteError {}
 impl LiveConfig {
     /// Saves the settings that clients have changed to the configuration file. On error, the file
     /// is left unchanged.
-    pub fn rewrite(&self, users: &UserRewrite) -> Result<(), RewriteError> {
+    pub fn rewrite(&self, users: &UserRewritePolicy) -> Result<(), RewriteError> {
         // Hold the lock throughout, because concurrent rewrites would overwrite each other.
         let changed = self.changed.lock();
         self.write(&changed, &self.snapshot(), users)
@@ -81,7 +81,8 @@ impl LiveConfig {
         if !self.would_start_as_replica() {
             return Ok(());
         }
-        let written = self.write(&["replicaof"].into(), &Config::default(), &UserRewrite::Keep);
+        let written =
+            self.write(&["replicaof"].into(), &Config::default(), &UserRewritePolicy::Keep);
         match (written, &self.file) {
             _ if !self.would_start_as_replica() => Ok(()),
             (Err(RewriteError::Io(error)), Some(path)) => {
@@ -96,7 +97,7 @@ impl LiveConfig {
         &self,
         changed: &BTreeSet<&'static str>,
         current: &Config,
-        users: &UserRewrite,
+        users: &UserRewritePolicy,
     ) -> Result<(), RewriteError> {
         let path = self.file.as_ref().ok_or(RewriteError::NoFile)?;
         let text = disk::read_text(path).map_err(RewriteError::Io)?;
@@ -126,7 +127,8 @@ impl LiveConfig {
     }
 
     fn replace(&self, path: &Path, bytes: &[u8]) -> Result<(), RewriteError> {
-        disk::replace_checked(path, bytes, |new| self.check_start(new)).map_err(RewriteError::Io)
+        disk::replace_file_validated(path, bytes, |new| self.check_start(new))
+            .map_err(RewriteError::Io)
     }
 
     /// Checks that the server could start with `new` as its configuration file.
@@ -156,8 +158,8 @@ fn settings_in_file(path: &Path, text: &str) -> Result<Config, RewriteError> {
     }
 }
 
-fn put_users(text: &mut String, stands: &Config, users: &UserRewrite) {
-    let UserRewrite::Replace(lines) = users else { return };
+fn put_users(text: &mut String, stands: &Config, users: &UserRewritePolicy) {
+    let UserRewritePolicy::Replace(lines) = users else { return };
     let same = stands.user.iter().map(|user| &user.line).eq(lines.iter());
     if !same {
         put(text, "user", &toml_string_array(lines.iter().map(String::as_str)));

@@ -162,7 +162,7 @@ impl Setting {
     }
 
     /// Builds the error for a rejected value. `shown` is the value's text, if it has any.
-    pub(super) fn invalid_value_problem(
+    pub(super) fn invalid_value_error(
         &self,
         place: SettingOrigin,
         shown: Option<&str>,
@@ -207,7 +207,7 @@ fn short(text: &str) -> String {
 }
 
 /// Builds the error for an unknown setting, suggesting a similar name formatted by `spell`.
-pub(super) fn unknown_setting(
+pub(super) fn unknown_setting_error(
     place: SettingOrigin,
     name: &str,
     spell: impl Fn(&Setting) -> String,

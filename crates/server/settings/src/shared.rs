@@ -1,7 +1,7 @@
 //! Determines which settings can be cluster-wide, and applies them on a node.
 
 use super::live::{
-    ChangeRejected, ConfigChanges, LiveConfig, SetError, SettingTarget, apply_assignments,
+    ConfigChanges, LiveConfig, RejectedChangeError, SetError, SettingTarget, apply_assignments,
     is_secret, resolve_setting_names, to_single_line,
 };
 use super::setting::Section;
@@ -58,7 +58,7 @@ fn why_not_cluster_wide(name: &str) -> Option<&'static str> {
 ///
 /// # Errors
 /// Fails if the setting is unknown or cannot be cluster-wide.
-pub fn cluster_wide_name(given: &[u8]) -> Result<&'static str, SetError> {
+pub fn cluster_setting_name(given: &[u8]) -> Result<&'static str, SetError> {
     let name = to_single_line(given);
     let Some(target) = SettingTarget::find(&name) else { return Err(SetError::Unknown(name)) };
     match why_not_cluster_wide(target.setting_name()) {
@@ -90,7 +90,7 @@ impl Config {
     ///
     /// # Errors
     /// Fails with the error that `CONFIG SET` would return.
-    pub fn preview_set(&self, pairs: &[(&[u8], &[u8])]) -> Result<Config, SetError> {
+    pub fn preview_config_set(&self, pairs: &[(&[u8], &[u8])]) -> Result<Config, SetError> {
         apply_assignments(self, &resolve_setting_names(pairs, self)?)
     }
 
@@ -98,7 +98,7 @@ impl Config {
     ///
     /// # Errors
     /// Fails if `CONFIG SET` would reject a name or a value.
-    pub fn assignments(&self, pairs: &[(&[u8], &[u8])]) -> Result<Assignments, SetError> {
+    pub fn preview_assignments(&self, pairs: &[(&[u8], &[u8])]) -> Result<Assignments, SetError> {
         let targets = resolve_setting_names(pairs, self)?;
         let after = apply_assignments(self, &targets)?;
         let mut assignments = Assignments::default();
@@ -119,8 +119,8 @@ impl Config {
         &self,
         pairs: &[(&[u8], &[u8])],
     ) -> Result<Vec<(&'static str, String)>, SetError> {
-        pairs.iter().try_for_each(|(name, _)| cluster_wide_name(name).map(drop))?;
-        Ok(self.assignments(pairs)?.shared)
+        pairs.iter().try_for_each(|(name, _)| cluster_setting_name(name).map(drop))?;
+        Ok(self.preview_assignments(pairs)?.shared)
     }
 }
 
@@ -130,9 +130,9 @@ impl LiveConfig {
     pub fn apply_cluster_settings(
         &self,
         pairs: &[(&[u8], &[u8])],
-        act: impl FnOnce(&ConfigChanges) -> Result<(), ChangeRejected>,
+        act: impl FnOnce(&ConfigChanges) -> Result<(), RejectedChangeError>,
     ) -> Result<ConfigChanges, SetError> {
-        pairs.iter().try_for_each(|(name, _)| cluster_wide_name(name).map(drop))?;
+        pairs.iter().try_for_each(|(name, _)| cluster_setting_name(name).map(drop))?;
         let mut changed = self.changed.lock();
         let changes = self.apply_change(pairs, act)?;
         match changes.after.replicated {

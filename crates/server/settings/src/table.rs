@@ -10,17 +10,17 @@ use aryavarth::limits::{MAX_KEY_LENGTH, MAX_SEGMENT_SIZE, MAX_VALUE_LENGTH, MIN_
 use aryavarth_topology::{Address, Zone};
 
 use super::declare::{bounds, settings};
-use super::error::Origins;
+use super::error::SettingOrigins;
 use super::kind::SettingType;
 use super::redis::RedisOptions;
 use super::setting::{Bounds, Mutability, Section, Setting};
 use super::types::{
-    AofFolder, AofName, BindAddress, Bytes, ChannelsOfNewUsers, ClientCertificates, Compression,
-    ConsoleReach, DisklessLoad, EnabledFor, EvictionPolicy, FileMode, HostName, KeyEvents,
-    LogFormat, LogLevel, MasterName, Microseconds, Milliseconds, OnCorruption, OnTimeout,
-    OutputLimits, Percentiles, RdbFormat, RdbName, Reads, ReplicaFormat, ReplicaOfAddress,
-    ReplicaReads, Routing, SavePoints, Seconds, Secret, ShutdownFlags, SizeOrPercent, Switch,
-    TimeSpan, TlsVersion, UserLine,
+    AclUserDefinition, AofFolder, AofName, BindAddress, Bytes, ChannelsOfNewUsers,
+    ClientCertificates, Compression, ConsoleReach, DisklessLoad, EnabledFor, EvictionPolicy,
+    FileMode, HostName, KeyEvents, LogFormat, LogLevel, MasterName, Microseconds, Milliseconds,
+    OnCorruption, OnTimeout, OutputLimits, Percentiles, RdbFormat, RdbName, Reads, ReplicaFormat,
+    ReplicaOfAddress, ReplicaReads, Routing, SavePoints, Seconds, Secret, ShutdownFlags,
+    SizeOrPercent, Switch, TimeSpan, TlsVersion,
 };
 
 /// The largest C `int`, which is the upper bound of many Redis settings.
@@ -60,7 +60,7 @@ settings! {
         /// File that defines the users and their permissions
         "aclfile" aclfile: Option<PathBuf> = None, Restart;
         /// Users and their permissions in `ACL SETUSER` syntax, as an alternative to `aclfile`
-        "user" user: Vec<UserLine> = Vec::new(), FileOnly;
+        "user" user: Vec<AclUserDefinition> = Vec::new(), FileOnly;
         /// PEM file with the server's certificate, followed by any intermediate certificates
         "tls-cert-file" tls_cert_file: Option<PathBuf> = None, Live;
         /// PEM file with the unencrypted private key for `tls-cert-file`

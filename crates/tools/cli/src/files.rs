@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use aryavarth::UNFINISHED_COPY;
 use aryavarth::limits::MAX_VALUE_LENGTH;
-use aryavarth_diagnostics::known_files::{FileRelation, KnownFiles};
+use aryavarth_diagnostics::known_files::{FileProvenance, KnownFiles};
 use parking_lot::Mutex;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -61,7 +61,7 @@ impl FileArg {
 
 /// Fails with [`Exit::Usage`] if a path looks like a URL, which would otherwise be treated as a
 /// local directory such as `s3:`.
-pub fn refuse_url(path: &Path) -> Result<()> {
+pub fn reject_url(path: &Path) -> Result<()> {
     if !path.to_str().is_some_and(aryavarth_settings::is_url) {
         return Ok(());
     }
@@ -166,7 +166,7 @@ impl<'a> OutputFile<'a> {
     /// Opens the destination for writing. Writes to standard output go through `output`.
     pub fn create(place: &FileArg, output: &'a mut Output) -> Result<OutputFile<'a>> {
         if let FileArg::File(path) = place {
-            refuse_url(path)?;
+            reject_url(path)?;
         }
         match place {
             FileArg::File(path) if !place.is_standard_output() => FileTarget::create(path)
@@ -280,14 +280,14 @@ pub fn check_directory_owner(path: &Path) -> Result<()> {
 
 /// Records that an imported or exported RDB file is superseded by the store, if the file is in the
 /// store's directory. This tells a server that the store already contains the file's data.
-pub fn record_rdb_file(directory: &Path, file: &Path) -> Result<()> {
+pub fn mark_rdb_superseded(directory: &Path, file: &Path) -> Result<()> {
     let beside = directory.join(file.file_name().unwrap_or_default());
     if !fs::canonicalize(&beside).is_ok_and(|real| fs::canonicalize(file).ok() == Some(real)) {
         return Ok(());
     }
     let note = || {
         let mut known = KnownFiles::read(directory)?;
-        known.record_file(&beside, FileRelation::Superseded)?;
+        known.record_file(&beside, FileProvenance::Superseded)?;
         known.write()
     };
     note().map_err(|error| Failure::from_file_error("record", file, &error))
@@ -340,7 +340,7 @@ pub fn on_termination_signal(clean_up: impl FnOnce() + Send + 'static) -> io::Re
 
 /// Runs `copy`, which makes the engine write a store to `directory`. If a signal terminates the
 /// process, the partial copy and any directories created for it are removed.
-pub fn copy_to<T>(directory: &Path, copy: impl FnOnce() -> T) -> Result<T> {
+pub fn copy_with_signal_cleanup<T>(directory: &Path, copy: impl FnOnce() -> T) -> Result<T> {
     let is_missing = |path: &&Path| !path.as_os_str().is_empty() && !path.exists();
     let created: Vec<PathBuf> =
         directory.ancestors().take_while(is_missing).map(Path::to_owned).collect();

@@ -74,7 +74,7 @@ pub fn type_name(tag: ValueTag, value: &[u8]) -> Option<Cow<'static, str>> {
 }
 
 /// Returns the tag of the type with the given name or number.
-pub fn tag_named(name: &str) -> Result<ValueTag, String> {
+pub fn tag_from_name(name: &str) -> Result<ValueTag, String> {
     if let Some(value_type) = ValueType::from_name(name.as_bytes()) {
         return Ok(value_type.tag());
     }

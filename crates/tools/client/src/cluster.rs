@@ -44,7 +44,7 @@ impl SlotRange {
 }
 
 /// Returns the target node of a `MOVED` error, or `None` for any other error.
-pub fn moved_to(error: &ErrorReply) -> Option<NodeAddress> {
+pub fn parse_moved_target(error: &ErrorReply) -> Option<NodeAddress> {
     if error.kind() != ErrorKind::Moved {
         return None;
     }
@@ -99,7 +99,7 @@ impl RedirectTracker {
     /// Returns the node to which `error` redirects. Returns `None` if it is not a `MOVED` error or
     /// the redirection limit is reached, as happens when two nodes redirect to each other.
     pub fn follow_redirect(&mut self, error: &ErrorReply) -> Option<NodeAddress> {
-        let place = moved_to(error).filter(|_| self.followed < MAX_REDIRECTIONS)?;
+        let place = parse_moved_target(error).filter(|_| self.followed < MAX_REDIRECTIONS)?;
         self.followed += 1;
         if self.followed > 2 {
             std::thread::sleep(RETRY_DELAY);
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     fn moved(error: &str) -> Option<(String, u16)> {
-        moved_to(&ErrorReply::new(error)).map(|place| (place.host, place.port))
+        parse_moved_target(&ErrorReply::new(error)).map(|place| (place.host, place.port))
     }
 
     #[test]

@@ -45,7 +45,7 @@ impl<S: Read + Write> Connection<S> {
     }
 
     /// Limits each reply to `max_reply` bytes, including any push messages skipped before it.
-    pub fn with_max_reply(self, max_reply: u64) -> Connection<S> {
+    pub fn with_max_reply_size(self, max_reply: u64) -> Connection<S> {
         Connection { max_reply, ..self }
     }
 
@@ -69,7 +69,7 @@ impl<S: Read + Write> Connection<S> {
 
     /// Sends a command and returns its reply, which may be an error reply.
     pub fn request(&mut self, command: &Command) -> Result<Value, ConnectionError> {
-        self.send(&command.packed())?;
+        self.send(&command.to_resp_bytes())?;
         self.read_reply()
     }
 
@@ -165,7 +165,7 @@ mod tests {
     fn outcomes(parts: &[&str]) -> Vec<String> {
         let (ours, mut theirs) = UnixStream::pair().unwrap();
         ours.set_nonblocking(true).unwrap();
-        let mut connection = Connection::new(ours).with_max_reply(10);
+        let mut connection = Connection::new(ours).with_max_reply_size(10);
         let outcome = |part: &&str| {
             theirs.write_all(part.as_bytes()).unwrap();
             match connection.read_reply() {

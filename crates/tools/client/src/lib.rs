@@ -30,10 +30,10 @@ mod sentinel;
 mod stream;
 
 pub use address::{Address, NodeAddress};
-pub use cluster::{LeaderRetryTimer, RETRY_DELAY, RedirectTracker, SlotRange, moved_to};
+pub use cluster::{LeaderRetryTimer, RETRY_DELAY, RedirectTracker, SlotRange, parse_moved_target};
 pub use connection::{Connection, ConnectionError};
 pub use info::Info;
-pub use login::Login;
+pub use login::LoginCredentials;
 pub use psync::RdbLength;
 pub use search::SearchIndex;
 pub use stream::{ConnectError, Stream, TlsClientSettings, connect_tcp};

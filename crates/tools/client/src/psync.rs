@@ -36,7 +36,7 @@ impl RdbLength {
 impl<S: Read + Write> Connection<S> {
     /// Sends a command whose reply is one line, and returns the line.
     pub fn request_line(&mut self, command: &Command) -> io::Result<String> {
-        self.send(&command.packed())?;
+        self.send(&command.to_resp_bytes())?;
         self.read_nonempty_line()
     }
 

@@ -15,7 +15,7 @@ impl CommandLine {
     }
 
     /// Starts a command line that connects to the server at `address`, such as `127.0.0.1:6379`.
-    pub fn at_server(address: &str) -> CommandLine {
+    pub fn for_server(address: &str) -> CommandLine {
         CommandLine("aryavarth --addr".to_owned()).argument(address)
     }
 
@@ -28,7 +28,7 @@ impl CommandLine {
 
     /// Appends an argument, quoted if necessary.
     pub fn argument(self, argument: impl AsRef<OsStr>) -> CommandLine {
-        self.append_unquoted(&quoted(argument))
+        self.append_unquoted(&shell_quote(argument))
     }
 }
 
@@ -39,7 +39,7 @@ impl fmt::Display for CommandLine {
 }
 
 /// Formats an argument for a shell, quoting it if it contains special characters.
-pub fn quoted(argument: impl AsRef<OsStr>) -> String {
+pub fn shell_quote(argument: impl AsRef<OsStr>) -> String {
     let text = argument.as_ref().display().to_string();
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"/._-+,:@%=".contains(&byte);
     if !text.is_empty() && text.bytes().all(is_plain) {
@@ -63,7 +63,7 @@ mod tests {
         ] {
             assert_eq!(line(path).to_string(), expected);
         }
-        let line = CommandLine::at_server("[::1]:6379").append_unquoted("restore").argument("a b");
+        let line = CommandLine::for_server("[::1]:6379").append_unquoted("restore").argument("a b");
         assert_eq!(line.to_string(), "`aryavarth --addr '[::1]:6379' restore 'a b'`");
     }
 }

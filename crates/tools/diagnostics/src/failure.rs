@@ -87,7 +87,7 @@ impl Failure {
     }
 
     /// Adds a prefix to the message.
-    pub fn prefixed(mut self, prefix: &str) -> Failure {
+    pub fn with_prefix(mut self, prefix: &str) -> Failure {
         if let Failure::Reported { message, .. } = &mut self {
             *message = format!("{prefix}: {message}");
         }
@@ -96,11 +96,11 @@ impl Failure {
 
     /// Marks the failure as occurring after the partial progress described by `done`. Because data
     /// has already changed, `Unreachable` becomes `OutcomeUnknown`.
-    pub fn after_partial_progress(mut self, done: &str) -> Failure {
+    pub fn with_partial_progress(mut self, done: &str) -> Failure {
         if let Failure::Reported { exit: exit @ Exit::Unreachable, .. } = &mut self {
             *exit = Exit::OutcomeUnknown;
         }
-        self.prefixed(&format!("after {done}"))
+        self.with_prefix(&format!("after {done}"))
     }
 
     /// Sets `advice` as the hint if the failure's exit code is `kind`.

@@ -21,7 +21,8 @@ pub fn is_backup_directory(directory: &Path) -> bool {
             && fs::read_dir(entry.path()).into_iter().flatten().flatten().any(has_shard)
     };
     // An error from looking for the store is ignored here, because opening the store reports it.
-    entries.any(is_history) && matches!(KvStore::folder(&OsDisk::new(), directory), Ok(None))
+    entries.any(is_history)
+        && matches!(KvStore::find_store_folder(&OsDisk::new(), directory), Ok(None))
 }
 
 /// Fails with [`Exit::NoStore`] if `directory` contains a logical backup.

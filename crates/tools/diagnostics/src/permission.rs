@@ -8,7 +8,7 @@ use std::path::Path;
 
 use aryavarth::{Error, is_store_folder};
 
-use crate::command_line::quoted;
+use crate::command_line::shell_quote;
 
 /// Returns a hint for resolving a permission error, or `None` for other kinds of error.
 pub fn permission_hint(error: &Error) -> Option<String> {
@@ -32,7 +32,7 @@ fn ownership_hint(path: &Path) -> String {
     };
     let shown = path.display();
     if owner == rustix::process::geteuid().as_raw() {
-        let path = quoted(path);
+        let path = shell_quote(path);
         return format!(
             "{shown} belongs to this user: look at its permissions with `ls -ld {path}`"
         );

@@ -3,7 +3,7 @@
 
 use crate::client::{args_with_key, call, format_reply, info};
 use crate::contents::now;
-use crate::failure::{Failure, Result, eventually, fault, retry, sleep_millis};
+use crate::failure::{Failure, Result, eventually, fail_with, retry, sleep_millis};
 use crate::site::Endpoint;
 use crate::world::TestEnvironment;
 
@@ -18,14 +18,14 @@ const STREAM_WITHOUT_FIELDS: &[u8] = b"aryavarth\0\
 
 /// Sends `RESTORE` with an invalid value that could not be read back from a backup, and checks that
 /// it is rejected without changing the key. The test then continues on a restored backup.
-pub fn restore_invalid(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+pub fn reject_invalid_restore_payload(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(&["SET {a}valid 1".to_owned()])?;
     let mut client = world.site.endpoint().connect()?;
     for line in ["RESTORE {a}invalid 0 ?", "RESTORE {a}valid 0 ? REPLACE"] {
         let reply =
             format_reply(&client.pipeline(&[args_with_key(line, STREAM_WITHOUT_FIELDS)])?[0]);
         if reply != "ERR Bad data format" {
-            return fault(format!("an invalid payload was answered with {reply}"));
+            return fail_with(format!("an invalid payload was answered with {reply}"));
         }
     }
     back_up_server(world, lines)
@@ -48,7 +48,7 @@ fn continue_with(world: &mut TestEnvironment<'_>, command: &[&str]) -> Result {
     let dir = world.new_temp_path("site");
     world.run_cli(&[&["--dir", &dir], command].concat())?;
     world.run_cli(&["--dir", &dir, "verify"])?;
-    world.replace_site(&dir)
+    world.replace_deployment(&dir)
 }
 
 pub fn export_jsonl(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
@@ -66,8 +66,8 @@ pub fn export_rdb(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     let format =
         if world.configuration.satisfies("model=valkey-9.1") { "rdb-valkey" } else { "rdb" };
     export(world, &[&file, "--format", format])?;
-    let peer = world.peer_with_file(file.as_ref())?;
-    world.compare("a Redis with the export", &Endpoint::for_server(&peer))?;
+    let peer = world.start_redis_from_rdb(file.as_ref())?;
+    world.compare_with_model("a Redis with the export", &Endpoint::for_server(&peer))?;
     continue_with(world, &["import", &file])
 }
 
@@ -87,7 +87,7 @@ pub fn back_up_with_hard_links(world: &mut TestEnvironment<'_>, lines: &[String]
     continue_with(world, &["restore", &backup])
 }
 
-pub fn bgsave_to(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+pub fn back_up_with_bgsave(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     let backup = world.new_temp_path("backup");
     let port = world.site.port();
@@ -162,7 +162,7 @@ fn timestamp(milliseconds: i64) -> String {
     humantime::format_rfc3339_millis(time).to_string()
 }
 
-pub fn restore_continuous(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+pub fn restore_continuous_backup(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     let history = await_backup(world)?;
     world.site.kill();
@@ -171,7 +171,7 @@ pub fn restore_continuous(world: &mut TestEnvironment<'_>, lines: &[String]) -> 
 
 /// Restarts the deployment with empty disks and the same `backup-to`, and checks that the existing
 /// backup can still be restored.
-pub fn lose_disk(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+pub fn simulate_disk_loss(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     let history = await_backup(world)?;
     world.site.kill();

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use crate::client::{call, format_reply};
-use crate::failure::{Failure, Result, eventually, fault, retry};
+use crate::failure::{Failure, Result, eventually, fail_with, retry};
 use crate::script::split_pipeline;
 use crate::world::TestEnvironment;
 
@@ -17,7 +17,7 @@ pub fn sentinel_failover(world: &mut TestEnvironment<'_>, lines: &[String]) -> R
     let leader = world.site.leader()?;
     let mut node = world.site.connect_to_node(lines.len() % world.site.nodes.len())?;
     let port = format_reply(node.call("CONFIG GET sentinel-port")?.field("sentinel-port"));
-    let Ok(port) = port.parse() else { return fault(format!("sentinel-port: {port}")) };
+    let Ok(port) = port.parse() else { return fail_with(format!("sentinel-port: {port}")) };
     call(port, "SENTINEL FAILOVER mymaster")?;
     eventually("another leader", || Ok(world.site.leader()? != leader))?;
     world.site.await_writable()?;
@@ -26,7 +26,7 @@ pub fn sentinel_failover(world: &mut TestEnvironment<'_>, lines: &[String]) -> R
 
 /// Loses two of three nodes with their disks, recovers the cluster from the survivor, and then adds
 /// two empty nodes.
-pub fn recover(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+pub fn recover_from_quorum_loss(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     let (before, after) = split_pipeline(lines);
     world.write(before)?;
     let mut lost = vec![world.site.nodes.remove(lines.len() % 3)];
@@ -39,7 +39,7 @@ pub fn recover(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     let command = ["--addr", &world.site.address(), "cluster", "recover"];
     let plan = world.run_cli(&command)?;
     let Some(code) = plan.split_once("--confirm ").and_then(|(_, rest)| rest.get(..8)) else {
-        return fault(format!("a plan without a code: {plan}"));
+        return fail_with(format!("a plan without a code: {plan}"));
     };
     world.run_cli(&[&command[..], &["--confirm", code]].concat())?;
     world.site.await_writable()?;
@@ -55,7 +55,7 @@ pub fn recover(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
 
 /// Forks a new cluster from the nodes' directories. To mimic disk snapshots taken at different
 /// times, one node is killed before the second half of the writes and the others after it.
-pub fn fork(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+pub fn fork_cluster(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     let (before, after) = split_pipeline(lines);
     world.write(before)?;
     let mut outdated = world.site.nodes.remove(lines.len() % 3);
@@ -88,7 +88,7 @@ fn write_to_each_shard(world: &TestEnvironment<'_>) -> Result {
 
 /// Lowers `shard-split-size` until a shard is split. More splits may run during the second
 /// pipeline.
-pub fn split(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+pub fn split_shard(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     let (before, after) = split_pipeline(lines);
     world.write(before)?;
     let port = world.site.port();
@@ -116,7 +116,7 @@ pub fn split(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
 
 /// Waits until shards stop moving, because the comparison lists the keys one node at a time.
 fn await_stable_slots(world: &mut TestEnvironment<'_>) -> Result {
-    world.site.await_health()?;
+    world.site.wait_until_healthy()?;
     if world.configuration.satisfies("topology=replicated") {
         return Ok(());
     }

@@ -7,14 +7,14 @@ use aryavarth_testkit::Log;
 
 use super::operation;
 use crate::client::{format_reply, split_args};
-use crate::failure::{Failure, Result, eventually, fault, retry};
+use crate::failure::{Failure, Result, eventually, fail_with, retry};
 use crate::process::Server;
-use crate::site::SiteUnderTest;
+use crate::site::DeploymentUnderTest;
 use crate::world::TestEnvironment;
 
 const TAGS: [&str; 3] = ["{a}", "{b}", "{c}"];
 const INTERNAL: &str = "internal error";
-/// A query that counts the hashes written by [`contain_panics`], using an index that exists in
+/// A query that counts the hashes written by [`inject_panics`], using an index that exists in
 /// every run.
 const SEARCH: &str = "FT.SEARCH hashes @m1:{planted} LIMIT 0 0 DIALECT 2 TIMEOUT 0";
 /// The expected reply to `SEARCH` while indexing panics on three of the six hashes.
@@ -22,8 +22,8 @@ const SOUND_HASHES: &str = "[3]";
 
 /// Injects panics into indexing, searches and commands. Once the panics are removed, all hashes
 /// must be searchable again.
-pub fn contain_panics(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
-    if !world.can_plant_panics() {
+pub fn inject_panics(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+    if !world.supports_panic_injection() {
         return operation::restart(world, lines);
     }
     world.site.stop()?;
@@ -50,7 +50,7 @@ pub fn contain_panics(world: &mut TestEnvironment<'_>, lines: &[String]) -> Resu
         let log = own_log(node).text();
         let is_real = |it: &&str| it.contains("thread panicked,") && !it.contains("planted panic");
         if let Some(line) = log.lines().find(is_real) {
-            return fault(format!("a server has logged a panic: {line}"));
+            return fail_with(format!("a server has logged a panic: {line}"));
         }
         (node.arguments, node.environment) = (Vec::new(), Vec::new());
     }
@@ -65,14 +65,14 @@ pub fn pause_indexing(world: &mut TestEnvironment<'_>, lines: &[String]) -> Resu
     for at in 0..world.site.nodes.len() {
         let reply = retry("a refused search", || search(&world.site, at))?;
         if !reply.contains("search-indexing is off") {
-            return fault(format!("a search without indexing: {reply}"));
+            return fail_with(format!("a search without indexing: {reply}"));
         }
     }
     world.write(lines)?;
     restart_with(&mut world.site, &[])
 }
 
-fn restart_with(site: &mut SiteUnderTest, arguments: &[&str]) -> Result {
+fn restart_with(site: &mut DeploymentUnderTest, arguments: &[&str]) -> Result {
     site.stop()?;
     for node in &mut site.nodes {
         node.arguments = arguments.iter().map(ToString::to_string).collect();
@@ -102,13 +102,13 @@ fn failed_keys(node: &Server) -> usize {
     own_log(node).text().matches("}fatal,").count()
 }
 
-fn search(site: &SiteUnderTest, at: usize) -> Result<String> {
+fn search(site: &DeploymentUnderTest, at: usize) -> Result<String> {
     Ok(format_reply(&site.connect_to_node(at)?.try_call(SEARCH)?))
 }
 
 /// Checks that each node logs more failed keys than its count in `before`, and still finds the
 /// other hashes.
-fn check_indexing(site: &SiteUnderTest, before: &[usize]) -> Result {
+fn check_indexing(site: &DeploymentUnderTest, before: &[usize]) -> Result {
     for (at, node) in site.nodes.iter().enumerate() {
         eventually("a key that panics in the log", || Ok(failed_keys(node) > before[at]))?;
         // Retry the search, because a follower may lag.
@@ -122,7 +122,7 @@ fn check_indexing(site: &SiteUnderTest, before: &[usize]) -> Result {
 
 /// Makes each node in turn panic in every search, and checks that searches that depend on it fail
 /// instead of returning partial results.
-fn check_searches(site: &SiteUnderTest) -> Result {
+fn check_searches(site: &DeploymentUnderTest) -> Result {
     let mut failures = 0;
     for node in &site.nodes {
         plant(node, "search in hashes")?;
@@ -130,7 +130,7 @@ fn check_searches(site: &SiteUnderTest) -> Result {
         plant(node, "")?;
         for reply in replies? {
             if !reply.contains(INTERNAL) && reply != SOUND_HASHES {
-                return fault(format!("a search while a node panics: {reply}"));
+                return fail_with(format!("a search while a node panics: {reply}"));
             }
             failures += usize::from(reply.contains(INTERNAL));
         }
@@ -145,7 +145,7 @@ fn check_searches(site: &SiteUnderTest) -> Result {
 
 /// Checks that panicking commands return an error. The model never receives them, so any write that
 /// is not rolled back shows up in the next comparison.
-fn check_commands(site: &SiteUnderTest) -> Result {
+fn check_commands(site: &DeploymentUnderTest) -> Result {
     site.nodes.iter().try_for_each(|node| plant(node, "rpush"))?;
     for tag in TAGS {
         let add = format!("SADD {tag}undone-set 1");
@@ -154,7 +154,7 @@ fn check_commands(site: &SiteUnderTest) -> Result {
         let replies = retry("commands that panic", || site.endpoint().connect()?.pipeline(&lines))?;
         for reply in [&replies[0], &replies[4]].map(format_reply) {
             if !reply.contains(INTERNAL) {
-                return fault(format!("a command that panics: {reply}"));
+                return fail_with(format!("a command that panics: {reply}"));
             }
         }
     }

@@ -3,7 +3,7 @@
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
 
-use crate::failure::{Result, eventually, fault};
+use crate::failure::{Result, eventually, fail_with};
 use crate::process::Server;
 use crate::script::split_pipeline;
 use crate::world::TestEnvironment;
@@ -41,9 +41,9 @@ pub fn flip_bits(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     let is_alarmed =
         |log: String| log.contains("differs from the majority") || log.contains("differ without");
     if world.site.nodes.iter().map(Server::log).any(is_alarmed) {
-        return fault("a comparison has found replicas that differ");
+        return fail_with("a comparison has found replicas that differ");
     }
-    world.site.await_health()
+    world.site.wait_until_healthy()
 }
 
 /// Flips a bit in the first record that contains `bytes`. Only one record is corrupted because the
@@ -61,5 +61,5 @@ fn flip(node: &Server, bytes: &[u8]) -> Result {
             return Ok(file.write_all_at(&[bytes[0] ^ 1], offset as u64)?);
         }
     }
-    fault("no segment has the field")
+    fail_with("no segment has the field")
 }

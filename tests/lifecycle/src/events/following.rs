@@ -2,31 +2,31 @@
 //! it.
 
 use super::operation;
-use crate::arguments::expand;
+use crate::arguments::expand_script_line;
 use crate::client::{Client, call, info};
-use crate::failure::{Result, eventually, fault, sleep_millis};
+use crate::failure::{Result, eventually, fail_with, sleep_millis};
 use crate::process::Server;
 use crate::script::split_pipeline;
 use crate::site::Endpoint;
-use crate::world::{TestEnvironment, await_link};
+use crate::world::{TestEnvironment, wait_for_initial_sync};
 
 pub(super) fn start_replicating(world: &TestEnvironment<'_>, source: &Server) -> Result {
     // The source lacks this key, so the snapshot must remove it.
     call(world.site.port(), "SET replaced 1")?;
     call(world.site.port(), &format!("REPLICAOF 127.0.0.1 {}", source.port))?;
-    await_online(source)
+    wait_for_replica_online(source)
 }
 
 /// Waits until a replica has received the snapshot of `source`, without adding anything to the
 /// replication stream.
-pub(super) fn await_online(source: &Server) -> Result {
+pub(super) fn wait_for_replica_online(source: &Server) -> Result {
     eventually("a snapshot to be sent", || Ok(info(source.port, "slave0")?.contains("online")))
 }
 
 /// Makes the deployment under test replicate from Redis, dropping the connection halfway through
 /// the writes.
 pub fn replicate_from_redis(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
-    let peer = world.start_redis_peer()?;
+    let peer = world.start_redis_with_model_data()?;
     let source = Endpoint::for_server(&peer);
     let (before, after) = split_pipeline(lines);
     start_replicating(world, &peer)?;
@@ -34,15 +34,15 @@ pub fn replicate_from_redis(world: &mut TestEnvironment<'_>, lines: &[String]) -
     call(peer.port, "CLIENT KILL TYPE replica")?;
     world.write_to(&source, &after)?;
     world.await_replica(&source, &world.site.endpoint())?;
-    world.compare("our replica", &world.site.endpoint())?;
+    world.compare_with_model("our replica", &world.site.endpoint())?;
     world.site.promote()
 }
 
 /// Makes the deployment under test replicate from a Redis replica. That replica forwards its
 /// primary's stream unchanged, so the stream does not begin with a `SELECT`.
 pub fn replicate_from_replica(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
-    let peer = world.start_redis_peer()?;
-    let middle = world.replica_of(peer.port)?;
+    let peer = world.start_redis_with_model_data()?;
+    let middle = world.start_redis_replica(peer.port)?;
     let source = Endpoint::for_server(&peer);
     let (before, after) = split_pipeline(lines);
     world.write_to(&source, before)?;
@@ -57,12 +57,13 @@ pub fn replicate_from_replica(world: &mut TestEnvironment<'_>, lines: &[String])
 
 /// Replicates from a source that dies while sending a snapshot of different data. The replica's
 /// existing data must survive.
-pub fn replicate_from_dying_source(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+pub fn kill_source_during_sync(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     // Slow the snapshot down so that it would take two minutes to complete.
-    let mut peer = world.start_empty_peer("rdb-key-save-delay 100000")?;
-    let fill = (0..1200).map(|at| expand(&format!("SET foreign{at} @bytes:5000"), peer.port));
-    Client::connect(peer.port)?.pipeline_ok(&fill.collect::<Result<Vec<_>>>()?.concat())?;
+    let mut peer = world.start_empty_redis("rdb-key-save-delay 100000")?;
+    let fill =
+        (0..1200).map(|at| expand_script_line(&format!("SET foreign{at} @bytes:5000"), peer.port));
+    Client::connect(peer.port)?.pipeline_checked(&fill.collect::<Result<Vec<_>>>()?.concat())?;
     call(world.site.port(), &format!("REPLICAOF 127.0.0.1 {}", peer.port))?;
     eventually("the snapshot to begin", || Ok(info(peer.port, "rdb_bgsave_in_progress")? == "1"))?;
     sleep_millis(900);
@@ -70,7 +71,7 @@ pub fn replicate_from_dying_source(world: &mut TestEnvironment<'_>, lines: &[Str
     // `SHUTDOWN` also terminates the child process that is writing the snapshot.
     let _ = Client::connect(peer.port)?.try_call("SHUTDOWN NOSAVE NOW");
     peer.kill();
-    world.compare("our replica without a source", &world.site.endpoint())?;
+    world.compare_with_model("our replica without a source", &world.site.endpoint())?;
     world.site.promote()
 }
 
@@ -90,8 +91,8 @@ pub fn replicate_from_self(world: &mut TestEnvironment<'_>, lines: &[String]) ->
 
 /// Restarts the deployment while it replicates from Redis. A standalone server without `replicaof`
 /// in its settings must come back as a primary, whereas a cluster resumes replicating.
-pub fn restart_while_following(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
-    let peer = world.start_redis_peer()?;
+pub fn restart_while_replicating(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+    let peer = world.start_redis_with_model_data()?;
     let source = Endpoint::for_server(&peer);
     let (before, after) = split_pipeline(lines);
     start_replicating(world, &peer)?;
@@ -101,7 +102,7 @@ pub fn restart_while_following(world: &mut TestEnvironment<'_>, lines: &[String]
     world.site.start()?;
     if world.configuration.satisfies("topology=single") {
         if info(world.site.port(), "role")? != "master" {
-            return fault("the server follows after a restart, against its settings");
+            return fail_with("the server follows after a restart, against its settings");
         }
         return world.write(&after);
     }
@@ -113,7 +114,7 @@ pub fn restart_while_following(world: &mut TestEnvironment<'_>, lines: &[String]
 /// Makes Redis replicate from the deployment under test, as when rolling back a migration. The
 /// connection is dropped halfway through the writes.
 pub fn replicate_to_redis(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
-    let replica = world.replica_of(world.site.port())?;
+    let replica = world.start_redis_replica(world.site.port())?;
     let (before, after) = split_pipeline(lines);
     world.write(before)?;
     call(replica.port, "CLIENT KILL TYPE master")?;
@@ -126,7 +127,7 @@ pub fn replicate_to_redis(world: &mut TestEnvironment<'_>, lines: &[String]) -> 
 pub fn resume_redis_replica(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     let leader = world.site.leader()?;
     let nodes = &world.site.nodes;
-    let replica = world.replica_of(nodes[(leader + 1) % nodes.len()].port)?;
+    let replica = world.start_redis_replica(nodes[(leader + 1) % nodes.len()].port)?;
     let snapshots = || replica.log().matches("Finished with success").count();
     eventually("the first snapshot", || Ok(snapshots() == 1))?;
     if world.configuration.satisfies("topology=single") {
@@ -139,7 +140,7 @@ pub fn resume_redis_replica(world: &mut TestEnvironment<'_>, lines: &[String]) -
     compare_replica(world, &replica)?;
     match snapshots() {
         1 => Ok(()),
-        count => fault(format!("the replica has loaded {count} snapshots")),
+        count => fail_with(format!("the replica has loaded {count} snapshots")),
     }
 }
 
@@ -150,30 +151,30 @@ fn compare_replica(world: &mut TestEnvironment<'_>, replica: &Server) -> Result 
     world.await_replica(&world.site.endpoint(), &Endpoint::for_server(replica))?;
     call(replica.port, "REPLICAOF NO ONE")?;
     require_no_refusal(replica)?;
-    world.compare("the Redis that followed", &Endpoint::for_server(replica))
+    world.compare_with_model("the Redis that followed", &Endpoint::for_server(replica))
 }
 
 /// Replicates through a chain: from the deployment under test to Redis, and from there to another
 /// Aryavarth server.
 pub fn replicate_through_chain(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
-    let middle = world.replica_of(world.site.port())?;
+    let middle = world.start_redis_replica(world.site.port())?;
     let (before, after) = split_pipeline(lines);
     world.write(before)?;
-    let last =
-        world.start_site_in(&world.new_temp_path("replica"), &world.standalone_configuration())?;
+    let last = world
+        .start_deployment_in(&world.new_temp_path("replica"), &world.standalone_configuration())?;
     call(last.port(), &format!("REPLICAOF 127.0.0.1 {}", middle.port))?;
-    await_link(last.port())?;
+    wait_for_initial_sync(last.port())?;
     world.write(&after)?;
     world.await_replica(&world.site.endpoint(), &last.endpoint())?;
     require_no_refusal(&middle)?;
-    world.compare("the end of the chain", &last.endpoint())
+    world.compare_with_model("the end of the chain", &last.endpoint())
 }
 
 /// Checks the replica's log for replicated commands that failed, because Redis only reports such
 /// failures there.
 fn require_no_refusal(replica: &Server) -> Result {
     match replica.log().lines().find(|line| line.contains("CRITICAL")) {
-        Some(line) => fault(format!("the replica has refused a command: {line}")),
+        Some(line) => fail_with(format!("the replica has refused a command: {line}")),
         None => Ok(()),
     }
 }

@@ -5,7 +5,7 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
 use crate::client::split_args;
-use crate::failure::{Result, eventually, fault, retry};
+use crate::failure::{Result, eventually, fail_with, retry};
 use crate::process::{self, Server};
 use crate::world::TestEnvironment;
 
@@ -95,7 +95,7 @@ pub fn restore_stale_files(world: &mut TestEnvironment<'_>, lines: &[String]) ->
 
 /// Installs index files containing writes that the log has lost, as after a power failure on a disk
 /// that ignores syncs. Later writes have reused the sequence numbers of the lost ones.
-pub fn index_ahead_of_log(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+pub fn install_index_ahead_of_log(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     stop_with_files(world)?;
     let kept = PathBuf::from(world.new_temp_path("log"));
     let dir = world.site.nodes[0].dir.clone();
@@ -104,7 +104,7 @@ pub fn index_ahead_of_log(world: &mut TestEnvironment<'_>, lines: &[String]) -> 
     let endpoint = world.site.endpoint();
     let lost =
         documents("lost").iter().map(|line| split_args(line)).chain([split_args(SEARCH)]).collect();
-    endpoint.connect()?.pipeline_ok(&endpoint.apply_command_renames(lost))?;
+    endpoint.connect()?.pipeline_checked(&endpoint.apply_command_renames(lost))?;
     world.site.stop()?;
     let files = PathBuf::from(world.new_temp_path("index-files"));
     fs::rename(&dir, &files)?;
@@ -121,7 +121,10 @@ pub fn index_ahead_of_log(world: &mut TestEnvironment<'_>, lines: &[String]) -> 
 
 /// Makes a node install a Raft snapshot while its index files still reflect the keys from before
 /// the snapshot.
-pub fn index_older_than_snapshot(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+pub fn install_snapshot_over_old_index(
+    world: &mut TestEnvironment<'_>,
+    lines: &[String],
+) -> Result {
     world.write(&documents("ann"))?;
     await_files(world)?;
     world.site.configure("CONFIG SET raft-log-keep 0")?;
@@ -143,7 +146,7 @@ pub fn index_older_than_snapshot(world: &mut TestEnvironment<'_>, lines: &[Strin
     behind.kill();
     behind.start()?;
     world.site.nodes.insert(0, behind);
-    world.site.await_health()
+    world.site.wait_until_healthy()
 }
 
 /// Temporarily puts the directory of the index segments on a volume with no free space.
@@ -163,7 +166,7 @@ pub fn fill_disk(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     let search = SEARCH.replace('*', "@m1:{full}");
     let found = retry("a search", || world.site.endpoint().connect()?.call(&search))?;
     if crate::client::format_reply(&found) != "[9]" {
-        return fault(format!("a search on a full disk: {found:?}"));
+        return fail_with(format!("a search on a full disk: {found:?}"));
     }
     world.site.nodes.iter().try_for_each(|node| fs::remove_file(node.dir.join(SEGMENTS)))?;
     await_files(world)?;

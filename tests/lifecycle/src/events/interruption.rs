@@ -4,10 +4,10 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use aryavarth_resp::Value;
 
-use super::following::{await_online, start_replicating};
+use super::following::{start_replicating, wait_for_replica_online};
 use crate::client::{Client, call, format_reply, split_args};
-use crate::contents::Contents;
-use crate::failure::{Result, eventually, fault, sleep_millis};
+use crate::contents::DatasetContents;
+use crate::failure::{Result, eventually, fail_with, sleep_millis};
 use crate::site::Endpoint;
 use crate::world::TestEnvironment;
 
@@ -38,7 +38,9 @@ pub fn kill_during_writes(world: &mut TestEnvironment<'_>, lines: &[String]) -> 
     for (name, acknowledged) in WRITERS.into_iter().zip(acknowledged) {
         let found = format_reply(&call(port, &format!("LLEN {name}-list"))?).parse().unwrap_or(0);
         if !(acknowledged..=acknowledged + 1).contains(&found) {
-            return fault(format!("{name}: {acknowledged} writes acknowledged, and {found} found"));
+            return fail_with(format!(
+                "{name}: {acknowledged} writes acknowledged, and {found} found"
+            ));
         }
         let commands = (0..found).flat_map(|number| transaction(name, number));
         Client::connect(world.model.port)?.send_sequentially(&commands.collect::<Vec<_>>())?;
@@ -66,7 +68,7 @@ fn write_until_failure(port: u16, name: &str, total: &AtomicUsize) -> usize {
 /// Afterwards, its data must be either entirely old or entirely new.
 pub fn kill_while_loading(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     let old = world.expected_contents()?;
-    let mut peer = world.start_redis_peer()?;
+    let mut peer = world.start_redis_with_model_data()?;
     world.write_to(&Endpoint::for_server(&peer), lines)?;
     // The ballast keys prolong the load and make the new data differ from the old in every shard.
     let keys = || (0..240).map(|at| format!("{{{}}}ballast{at}", ["a", "b", "c"][at % 3]));
@@ -74,21 +76,21 @@ pub fn kill_while_loading(world: &mut TestEnvironment<'_>, lines: &[String]) -> 
     world.write_to(&Endpoint::for_server(&peer), &each("SADD ? @members:0:150"))?;
     let new = world.expected_contents()?;
     call(world.site.port(), &format!("REPLICAOF 127.0.0.1 {}", peer.port))?;
-    await_online(&peer)?;
+    wait_for_replica_online(&peer)?;
     sleep_millis([0, 20, 60, 150, 400, 900][lines.len() % 6]);
     world.site.kill();
     peer.kill();
     world.site.start()?;
     world.site.promote()?;
-    let found = Contents::read(&world.site.endpoint(), &old)?;
+    let found = DatasetContents::read(&world.site.endpoint(), &old)?;
     if found.keys.keys().any(|(_, key)| key.windows(7).any(|it| it == b"ballast")) {
-        world.require_same("our new data", &new, &found)?;
+        world.ensure_equal("our new data", &new, &found)?;
         return world.write(&each("UNLINK ?"));
     }
-    world.require_same("our old data", &old, &found)?;
+    world.ensure_equal("our old data", &old, &found)?;
     let removals: Vec<_> = each("UNLINK ?").iter().map(|line| split_args(line)).collect();
     Client::connect(world.model.port)?.send_sequentially(&removals)?;
-    let peer = world.start_redis_peer()?;
+    let peer = world.start_redis_with_model_data()?;
     start_replicating(world, &peer)?;
     world.await_replica(&Endpoint::for_server(&peer), &world.site.endpoint())?;
     world.site.promote()

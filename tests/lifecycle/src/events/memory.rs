@@ -2,10 +2,10 @@
 
 use aryavarth_resp::Value;
 
-use crate::arguments::expand;
+use crate::arguments::expand_script_line;
 use crate::client::{Client, args_with_key, call, format_reply, info, split_args};
-use crate::contents::Contents;
-use crate::failure::{Result, eventually, fault, sleep_millis};
+use crate::contents::DatasetContents;
+use crate::failure::{Result, eventually, fail_with, sleep_millis};
 use crate::settings::MEMORY_LIMIT;
 use crate::world::TestEnvironment;
 
@@ -13,7 +13,7 @@ const TAGS: [&str; 3] = ["{a}", "{b}", "{c}"];
 
 /// Fills two segments with similar values and waits until one is compressed. The values are left in
 /// place for later events.
-pub fn compress(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+pub fn trigger_compression(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     let session =
         |at: usize| (0..200).map(move |field| format!("field-{field}={:08};", at * field));
     let set = |at| format!("SET session{at} {}", session(at).collect::<String>());
@@ -39,7 +39,7 @@ pub fn compress(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
 
 /// Writes a total of twice the memory limit while deleting it along the way. No key may be evicted
 /// and no write rejected.
-pub fn churn(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+pub fn write_and_delete_keys(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     let mut round: Vec<String> =
         (0..4).map(|at| format!("HSET churn @pairs:{at}00:100:5000")).collect();
@@ -49,7 +49,7 @@ pub fn churn(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
 
 /// Checks that the data, which includes many short elements, fits when `maxmemory` is set to the
 /// memory that the reference server needs for it.
-pub fn fit_limit(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+pub fn check_data_fits_maxmemory(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.write(lines)?;
     let keys = || (0..12).map(|at| format!("{}fit{at}", TAGS[at % 3]));
     let fill = keys().map(|key| format!("RPUSH {key} @numbers:0:8000 ; EXPIRE {key} 50000"));
@@ -58,7 +58,7 @@ pub fn fit_limit(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     world.site.configure(&format!("CONFIG SET maxmemory {needed}"))?;
     world.write(&TAGS.map(|tag| format!("SET {tag}marker 0")))?;
     sleep_millis(300);
-    world.compare("our data at the limit", &world.site.endpoint())?;
+    world.compare_with_model("our data at the limit", &world.site.endpoint())?;
     world.site.configure(&format!("CONFIG SET maxmemory {MEMORY_LIMIT}"))?;
     world.write(&keys().map(|key| format!("DEL {key}")).collect::<Vec<_>>())
 }
@@ -66,7 +66,7 @@ pub fn fit_limit(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
 /// Pushes both the deployment under test and the reference server above `maxmemory`. They must
 /// reject the same commands, and still run the commands and transactions that only read or consume
 /// data.
-pub fn consume_above_limit(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+pub fn run_commands_above_maxmemory(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     const FILL: [&str; 3] = [
         "DEL {a}jobs {a}due {a}events ; RPUSH {a}jobs @members:0:300 ; ZADD {a}due @scored:0:300",
         "XADD {a}events 1-1 f v ; XADD {a}events 1-2 f v ; XADD {a}events 1-3 f v",
@@ -98,7 +98,7 @@ pub fn consume_above_limit(world: &mut TestEnvironment<'_>, lines: &[String]) ->
 
 /// Writes more than the memory limit. Each key must then be intact or, if the eviction policy
 /// allows it, completely gone.
-pub fn exceed_limit(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+pub fn exceed_maxmemory(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     const FILLERS: usize = 3000;
     world.write(lines)?;
     let endpoint = world.site.endpoint();
@@ -112,47 +112,51 @@ pub fn exceed_limit(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result
     for first in (0..FILLERS).step_by(20) {
         let line = |at| format!("SET {} @bytes:4000 EX {}", filler(at), 9000 - 2 * at);
         let lines = (first..first + 20).map(line).collect::<Vec<_>>().join(" ; ");
-        for reply in client.pipeline(&expand(&lines, world.model.port)?)? {
+        for reply in client.pipeline(&expand_script_line(&lines, world.model.port)?)? {
             match reply {
                 Value::Error(error) if error.code() == "OOM" => refused += 1,
                 reply if reply.is_ok() => {}
-                reply => return fault(format!("a filler was refused: {}", format_reply(&reply))),
+                reply => {
+                    return fail_with(format!("a filler was refused: {}", format_reply(&reply)));
+                }
             }
         }
     }
     if (policy == "noeviction") != (refused > 0) {
-        return fault(format!("{refused} writes above the limit were refused with {policy}"));
+        return fail_with(format!("{refused} writes above the limit were refused with {policy}"));
     }
     let each = |command: &str| {
         (0..FILLERS).map(|at| split_args(&format!("{command} {}", filler(at)))).collect::<Vec<_>>()
     };
     let mut lengths = Vec::new();
     eventually("the data to fall to the limit", || {
-        lengths = client.pipeline_ok(&each("STRLEN"))?.iter().map(format_reply).collect();
+        lengths = client.pipeline_checked(&each("STRLEN"))?.iter().map(format_reply).collect();
         Ok(lengths.iter().filter(|it| *it != "0").count() * 4000 <= MEMORY_LIMIT * 11 / 10)
     })?;
     if let Some(length) = lengths.iter().find(|it| *it != "0" && *it != "4000") {
-        return fault(format!("a value of 4000 bytes has {length}"));
+        return fail_with(format!("a value of 4000 bytes has {length}"));
     }
     // Tolerate the eviction of a few long-lived keys, which Redis's sampling would also allow.
     let kept = lengths[..200].iter().filter(|it| *it != "0").count();
     if policy == "volatile-ttl" && kept < 150 {
-        return fault(format!("volatile-ttl has kept {kept} of the 200 fillers that live longest"));
+        return fail_with(format!(
+            "volatile-ttl has kept {kept} of the 200 fillers that live longest"
+        ));
     }
-    client.pipeline_ok(&each("UNLINK"))?;
-    let found = Contents::read(&endpoint, &wanted)?;
+    client.pipeline_checked(&each("UNLINK"))?;
+    let found = DatasetContents::read(&endpoint, &wanted)?;
     let mut model = Client::connect(world.model.port)?;
     for (name, entry) in wanted.keys.clone() {
         let is_volatile = entry.deadlines.contains_key(&None);
         let may_go =
             policy.starts_with("allkeys") || (policy.starts_with("volatile") && is_volatile);
         if may_go && !found.keys.contains_key(&name) {
-            model.pipeline_ok(&[
+            model.pipeline_checked(&[
                 split_args(&format!("SELECT {}", name.0)),
                 args_with_key("DEL ?", &name.1),
             ])?;
             wanted.keys.remove(&name);
         }
     }
-    world.require_same("our data after eviction", &wanted, &found)
+    world.ensure_equal("our data after eviction", &wanted, &found)
 }

@@ -3,8 +3,8 @@
 use aryavarth_resp::Value;
 
 use crate::client::{Client, call, format_reply, split_args};
-use crate::contents::Contents;
-use crate::failure::{Result, fault};
+use crate::contents::DatasetContents;
+use crate::failure::{Result, fail_with};
 use crate::script::split_pipeline;
 use crate::site::Endpoint;
 use crate::world::TestEnvironment;
@@ -34,7 +34,7 @@ fn undo_at_limit(world: &TestEnvironment<'_>) -> Result {
     if reply.starts_with("EXECABORT") && reply.contains("max-key-length") {
         return Ok(());
     }
-    fault(format!("a transaction beyond a limit was not undone: {reply}"))
+    fail_with(format!("a transaction beyond a limit was not undone: {reply}"))
 }
 
 /// Kills a leader, writes while it is down, and then restarts it.
@@ -49,7 +49,7 @@ pub fn failover(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     // Clients connect to the first node, so this routes later events through the node that had to
     // catch up.
     world.site.nodes.insert(0, leader);
-    world.site.await_health()
+    world.site.wait_until_healthy()
 }
 
 pub fn compact(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
@@ -99,7 +99,7 @@ pub fn change_users(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result
 /// Applies the change stream to a copy of the data, as a consumer would, and compares the result
 /// with the model.
 pub fn read_changes(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
-    let copy = world.start_redis_peer()?;
+    let copy = world.start_redis_with_model_data()?;
     let mut source = world.site.endpoint().connect()?;
     let mut position = format_reply(source.call("CHANGES $")?.field("position"));
     world.write(lines)?;
@@ -119,12 +119,12 @@ pub fn read_changes(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result
     }
     Client::connect(copy.port)?.send_sequentially(&commands)?;
     let mut wanted = world.expected_contents()?;
-    let mut found = Contents::read(&Endpoint::for_server(&copy), &wanted)?;
+    let mut found = DatasetContents::read(&Endpoint::for_server(&copy), &wanted)?;
     // Ignore functions, which the change stream omits, and short-lived keys, which the copy expires
     // by its own clock.
     for contents in [&mut wanted, &mut found] {
         contents.libraries.clear();
         contents.keys.retain(|(_, key), _| !key.windows(4).any(|it| it == b"soon"));
     }
-    world.require_same("the copy of a consumer", &wanted, &found)
+    world.ensure_equal("the copy of a consumer", &wanted, &found)
 }

@@ -12,8 +12,8 @@ use crate::script::split_pipeline;
 use crate::site::Endpoint;
 use crate::world::TestEnvironment;
 
-pub fn start_on_rdb(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
-    let peer = world.start_redis_peer()?;
+pub fn start_from_rdb(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+    let peer = world.start_redis_with_model_data()?;
     world.write_to(&Endpoint::for_server(&peer), lines)?;
     call(peer.port, "SAVE")?;
     // Avoid `appendonly yes`, with which Redis would ignore the RDB file.
@@ -24,14 +24,14 @@ pub fn start_on_rdb(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result
 
 /// Starts the server from Redis append-only files, in a directory that also contains an older
 /// `dump.rdb`.
-pub fn start_on_aof(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
-    let peer = world.start_redis_peer()?;
+pub fn start_from_aof(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+    let peer = world.start_redis_with_model_data()?;
     // Force the RDB preamble in the two cases where Redis needs it. Without it, Redis crashes on
     // module types that cannot be rewritten as commands, and loses the idempotency records of
     // deleted stream entries.
     let has_preamble = lines.len().is_multiple_of(2)
-        || crate::modules::any_configured()
-        || world.expected_contents()?.keys.values().any(KeyContents::may_track_removed_entries);
+        || crate::modules::has_configured_modules()
+        || world.expected_contents()?.keys.values().any(KeyContents::is_trimmed_idempotent_stream);
     let preamble = if has_preamble { "yes" } else { "no" };
     call(peer.port, &format!("CONFIG SET aof-use-rdb-preamble {preamble} appendonly yes"))?;
     eventually("the first append-only file", || {
@@ -56,15 +56,15 @@ fn take_over(world: &mut TestEnvironment<'_>, mut peer: Server, files: &str) -> 
     for assignment in [files, "backup-to=no"] {
         configuration.set(assignment).expect("a choice of the table");
     }
-    let mut single = world.start_site_in(&dir, &configuration)?;
-    world.compare("the loaded volume", &single.endpoint())?;
+    let mut single = world.start_deployment_in(&dir, &configuration)?;
+    world.compare_with_model("the loaded volume", &single.endpoint())?;
     single.stop()?;
-    world.replace_site(&dir)
+    world.replace_deployment(&dir)
 }
 
 /// Runs Redis on the server's data directory for half of the writes, and then restarts the server
 /// on that directory.
-pub fn run_redis_on_our_files(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+pub fn run_redis_on_data_dir(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     let (before, after) = split_pipeline(lines);
     world.write(before)?;
     if world.configuration.satisfies("files=none") {
@@ -75,9 +75,9 @@ pub fn run_redis_on_our_files(world: &mut TestEnvironment<'_>, lines: &[String])
     let has_aof = world.configuration.satisfies("files=appendonly");
     let files = if has_aof { "appendonly yes" } else { "save 3600 1" };
     let mut peer =
-        world.prepare_peer(&world.new_temp_path("peer"), &format!("dir {dir}\n{files}"))?;
+        world.prepare_redis(&world.new_temp_path("peer"), &format!("dir {dir}\n{files}"))?;
     peer.start()?;
-    world.compare("a Redis on our volume", &Endpoint::for_server(&peer))?;
+    world.compare_with_model("a Redis on our volume", &Endpoint::for_server(&peer))?;
     world.write_to(&Endpoint::for_server(&peer), &after)?;
     peer.stop()?;
     start_on_other_files(world)
@@ -107,14 +107,14 @@ pub fn save(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     } else {
         call(port, "SAVE")?;
     }
-    let peer = world.peer_with_file(&Path::new(&world.site.dir()).join("dump.rdb"))?;
-    world.compare("a Redis with our dump.rdb", &Endpoint::for_server(&peer))
+    let peer = world.start_redis_from_rdb(&Path::new(&world.site.dir()).join("dump.rdb"))?;
+    world.compare_with_model("a Redis with our dump.rdb", &Endpoint::for_server(&peer))
 }
 
 /// Makes the leader's saves fail. The leader must report the failure, rename its stale `dump.rdb`,
 /// and keep accepting writes. After a restart, it must automatically save a file that includes
 /// those writes.
-pub fn fail_save(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
+pub fn inject_save_failure(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     const EXIT_CODE: i32 = 6;
     let leader = world.site.leader()?;
     let dump = world.site.nodes[leader].dir.join("dump.rdb");
@@ -134,13 +134,13 @@ pub fn fail_save(world: &mut TestEnvironment<'_>, lines: &[String]) -> Result {
     if world.site.leader()? != leader {
         return Err(Failure::Disturbed("the leader has changed".into()));
     }
-    world.site.nodes[leader].stop_with_code(EXIT_CODE)?;
+    world.site.nodes[leader].stop_expecting_exit_code(EXIT_CODE)?;
     fs::remove_dir(temporary)?;
     world.site.nodes[leader].start()?;
-    world.site.await_health()?;
+    world.site.wait_until_healthy()?;
     eventually("a save after the start", || Ok(dump.exists() && !outdated.exists()))?;
-    let peer = world.peer_with_file(&dump)?;
-    world.compare("a Redis with our dump.rdb", &Endpoint::for_server(&peer))
+    let peer = world.start_redis_from_rdb(&dump)?;
+    world.compare_with_model("a Redis with our dump.rdb", &Endpoint::for_server(&peer))
 }
 
 /// Undoes an accidental write by restoring an earlier copy of `dump.rdb`, as an operator would.

@@ -38,7 +38,7 @@ impl DirectorySnapshot {
 
     /// Takes a snapshot of only the RDB and append-only files, because a running server may change
     /// its store at any time.
-    pub fn read_files_of_redis(dir: &Path) -> io::Result<DirectorySnapshot> {
+    pub fn read_redis_files(dir: &Path) -> io::Result<DirectorySnapshot> {
         DirectorySnapshot::read_where(dir, |name| {
             name.ends_with(".rdb") || name.starts_with("appendonly")
         })
@@ -91,7 +91,7 @@ pub fn copy(from: &Path, to: &Path) -> io::Result<()> {
 
 /// Returns whether both paths exist and [`copy`] would change no data. Manifests are ignored,
 /// because they contain no data.
-pub fn are_equal(one: &Path, other: &Path) -> bool {
+pub fn have_same_contents(one: &Path, other: &Path) -> bool {
     let content = |path: &Path| -> Option<Vec<(Option<OsString>, u64)>> {
         let named = |(file, hash): (PathBuf, u64)| (file.file_name().map(Into::into), hash);
         Some(

@@ -16,22 +16,22 @@ pub struct History(pub Vec<usize>);
 
 /// The result of reading the write history from a server.
 #[derive(Debug, PartialEq)]
-pub enum ServedState {
+pub enum ObservedState {
     Data(History),
     /// The read failed with this error code, such as `MASTERDOWN`.
     Error(String),
 }
 
-impl ServedState {
-    pub fn read(port: u16) -> Result<ServedState> {
-        Ok(match Client::connect(port)?.exchange(&split_args("GET history"))? {
+impl ObservedState {
+    pub fn read(port: u16) -> Result<ObservedState> {
+        Ok(match Client::connect(port)?.send_without_retry(&split_args("GET history"))? {
             Value::Error(error) if error.code() == "LOADING" => {
                 return Err(Failure::Disturbed(error.to_string()));
             }
-            Value::Error(error) => ServedState::Error(error.code().to_owned()),
+            Value::Error(error) => ObservedState::Error(error.code().to_owned()),
             reply => {
                 let numbers = reply.text().unwrap_or_default().split(',');
-                ServedState::Data(History(numbers.flat_map(str::parse).collect()))
+                ObservedState::Data(History(numbers.flat_map(str::parse).collect()))
             }
         })
     }
@@ -40,7 +40,7 @@ impl ServedState {
 impl History {
     /// Returns the commands that complete write `number` and add it to the history. The counter and
     /// the list reveal a write that is applied twice.
-    pub fn commands_to_add(&self, number: usize) -> [String; 6] {
+    pub fn marker_commands(&self, number: usize) -> [String; 6] {
         let numbers: Vec<String> = self.0.iter().chain([&number]).map(usize::to_string).collect();
         [
             "SELECT 0".into(),

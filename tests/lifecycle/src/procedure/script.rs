@@ -39,7 +39,7 @@ pub enum Action {
     /// A numbered write to a running server.
     Write(String),
     /// Any other action on the named running server.
-    Control(String, Control),
+    Control(String, ControlAction),
     Files(FileChange),
 }
 
@@ -55,7 +55,7 @@ pub enum Program {
 }
 
 #[derive(Clone)]
-pub enum Control {
+pub enum ControlAction {
     /// Sends commands, separated by `;`, on a single connection.
     Call(Vec<String>),
     Info(Vec<String>),
@@ -115,15 +115,15 @@ fn parse_action(words: &[String]) -> Option<Action> {
         ("start-redis", _) => start(Program::Redis),
         ("start-sentinel", [_]) => start(Program::Sentinel),
         ("write", []) => Action::Write(subject.clone()),
-        ("call", [_, ..]) => control(Control::Call(rest.to_vec())),
-        ("info", [_, ..]) => control(Control::Info(rest.to_vec())),
-        ("fetch", [to]) => control(Control::Fetch(path(to)?)),
-        ("stop", _) => control(Control::Stop(rest.to_vec())),
-        ("begin-stop", []) => control(Control::BeginStop),
-        ("kill", []) => control(Control::Kill),
-        ("pause", []) => control(Control::Pause),
-        ("resume", []) => control(Control::Resume),
-        ("failover", []) => control(Control::Failover),
+        ("call", [_, ..]) => control(ControlAction::Call(rest.to_vec())),
+        ("info", [_, ..]) => control(ControlAction::Info(rest.to_vec())),
+        ("fetch", [to]) => control(ControlAction::Fetch(path(to)?)),
+        ("stop", _) => control(ControlAction::Stop(rest.to_vec())),
+        ("begin-stop", []) => control(ControlAction::BeginStop),
+        ("kill", []) => control(ControlAction::Kill),
+        ("pause", []) => control(ControlAction::Pause),
+        ("resume", []) => control(ControlAction::Resume),
+        ("failover", []) => control(ControlAction::Failover),
         ("copy", [to]) => Action::Files(FileChange::Copy(path(subject)?, path(to)?)),
         ("move", [to]) => Action::Files(FileChange::Move(path(subject)?, path(to)?)),
         ("remove", []) => Action::Files(FileChange::Remove(path(subject)?)),

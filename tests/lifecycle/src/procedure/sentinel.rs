@@ -41,7 +41,7 @@ fn refresh_until(sentinel: u16, goal: &str, condition: impl Fn() -> Result<bool>
 }
 
 /// Waits until the Sentinel knows the server at `port` as its primary or as a replica.
-pub fn await_server(sentinel: u16, port: u16) -> Result {
+pub fn wait_for_discovery(sentinel: u16, port: u16) -> Result {
     refresh_until(sentinel, "the Sentinel to know a server", || {
         Ok(primary(sentinel)? == port || knows_replica(sentinel, port)?)
     })

@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 use aryavarth_resp::Value;
 
 use super::files::{self, DirectorySnapshot};
-use super::history::ServedState;
-use super::script::{Action, Control, FileChange, Program, Step};
+use super::history::ObservedState;
+use super::script::{Action, ControlAction, FileChange, Program, Step};
 use super::sentinel;
 use super::verdict::{DataLocation, Outcome, RejectedStep};
 use crate::client::{Client, CommandArgs, call, format_reply, info, info_sections, split_args};
-use crate::failure::{Result, eventually, fault, sleep_millis};
+use crate::failure::{Result, eventually, fail_with, sleep_millis};
 use crate::process::{self, Server};
 
 /// The first lines of every `redis.conf`. They make Redis react quickly and keep the contents of
@@ -65,7 +65,7 @@ impl Instance {
     }
 }
 
-pub struct ComparedDeployment {
+pub struct TestDeployment {
     root: PathBuf,
     tested: PathBuf,
     /// The path of the real `redis-server`. Tools such as `redis-cli` are in the same directory.
@@ -74,11 +74,11 @@ pub struct ComparedDeployment {
     last_fetch: Option<Instant>,
 }
 
-impl ComparedDeployment {
-    pub fn new(root: &Path, tested: PathBuf, redis: PathBuf) -> Result<ComparedDeployment> {
+impl TestDeployment {
+    pub fn new(root: &Path, tested: PathBuf, redis: PathBuf) -> Result<TestDeployment> {
         fs::create_dir_all(root)?;
         let root = root.canonicalize()?;
-        Ok(ComparedDeployment { root, tested, redis, instances: BTreeMap::new(), last_fetch: None })
+        Ok(TestDeployment { root, tested, redis, instances: BTreeMap::new(), last_fetch: None })
     }
 
     pub fn path(&self, path: &Path) -> PathBuf {
@@ -104,7 +104,7 @@ impl ComparedDeployment {
     pub fn comparable_servers(&self) -> Result<Vec<String>> {
         let mut names = Vec::new();
         for (name, _) in self.running() {
-            if self.primary_of(name)?.is_none_or(|it| self.state(&it) != State::Stopping) {
+            if self.primary_name(name)?.is_none_or(|it| self.state(&it) != State::Stopping) {
                 names.push(name.clone());
             }
         }
@@ -112,7 +112,7 @@ impl ComparedDeployment {
     }
 
     /// Returns the name of the server that `name` replicates from, if any.
-    pub fn primary_of(&self, name: &str) -> Result<Option<String>> {
+    pub fn primary_name(&self, name: &str) -> Result<Option<String>> {
         let port = replication(self.server(name).port, "master_port")?;
         let mut all = self.instances.iter();
         let known = all.find(|(_, it)| it.server.port.to_string() == port);
@@ -136,15 +136,15 @@ impl ComparedDeployment {
     }
 
     /// Returns the reason why `action` is impossible in the current state, if it is.
-    pub fn why_impossible(&self, action: &Action) -> Option<String> {
+    pub fn unmet_precondition(&self, action: &Action) -> Option<String> {
         match action {
             Action::Start(name, ..) => {
                 (self.state(name) != State::Stopped).then(|| format!("{name} runs"))
             }
             Action::Write(name) | Action::Control(name, _) => {
                 let is_possible = match (action, self.state(name)) {
-                    (Action::Control(_, Control::Resume), state) => state == State::Paused,
-                    (Action::Control(_, Control::Stop(_)), State::Stopping) => true,
+                    (Action::Control(_, ControlAction::Resume), state) => state == State::Paused,
+                    (Action::Control(_, ControlAction::Stop(_)), State::Stopping) => true,
                     (_, state) => state == State::Running,
                 };
                 (!is_possible).then(|| format!("{name} is not in the state for it"))
@@ -162,7 +162,7 @@ impl ComparedDeployment {
     /// Executes a step on this deployment. Write steps are skipped, because the caller sends them
     /// to both deployments together.
     pub fn run_step(&mut self, step: &Step) -> Result<Outcome> {
-        if let Some(message) = self.why_impossible(&step.action) {
+        if let Some(message) = self.unmet_precondition(&step.action) {
             let (code, subjects, files) = Default::default();
             return Ok(Outcome::Refused(RejectedStep { code, message, subjects, files }));
         }
@@ -232,45 +232,48 @@ impl ComparedDeployment {
         Ok(Outcome::Refused(RejectedStep { code: String::new(), message, subjects, files }))
     }
 
-    fn control(&mut self, name: &str, control: &Control) -> Result<Outcome> {
+    fn control(&mut self, name: &str, control: &ControlAction) -> Result<Outcome> {
         let port = self.server(name).port;
         match control {
-            Control::Call(words) => return self.call(name, words),
-            Control::Info(fields) => {
+            ControlAction::Call(words) => return self.call(name, words),
+            ControlAction::Info(fields) => {
                 let field = |field: &String| Ok(format!("{field}:{} ", info(port, field)?));
                 return Ok(Outcome::Done(fields.iter().map(field).collect::<Result<_>>()?));
             }
-            Control::Fetch(path) => {
+            ControlAction::Fetch(path) => {
                 let path = self.path(path);
                 files::create_parent(&path)?;
                 self.tool("redis-cli", &["-p", &port.to_string(), "--rdb"], &path)?;
                 self.last_fetch = Some(Instant::now());
             }
-            Control::Failover => {
+            ControlAction::Failover => {
                 let ports: Vec<u16> = self.running().map(|(_, it)| it.server.port).collect();
                 sentinel::fail_over(port, &ports)?;
             }
-            Control::Stop(options) => {
+            ControlAction::Stop(options) => {
                 let is_stopping = self.state(name) == State::Stopping;
                 let server = self.enter(name, State::Stopped);
                 if !options.is_empty() {
                     server.allow_exit();
                     let command = split_args(&format!("SHUTDOWN {}", options.join(" ")));
-                    if let Ok(reply) = Client::connect(port)?.exchange(&command) {
-                        return fault(format!("SHUTDOWN has replied: {}", format_reply(&reply)));
+                    if let Ok(reply) = Client::connect(port)?.send_without_retry(&command) {
+                        return fail_with(format!(
+                            "SHUTDOWN has replied: {}",
+                            format_reply(&reply)
+                        ));
                     }
                 } else if !is_stopping {
                     server.signal("-TERM");
                 }
                 server.await_exit()?;
             }
-            Control::BeginStop => {
+            ControlAction::BeginStop => {
                 self.enter(name, State::Stopping).signal("-TERM");
                 sleep_millis(1500);
             }
-            Control::Kill => self.enter(name, State::Stopped).kill(),
-            Control::Pause => self.enter(name, State::Paused).signal("-STOP"),
-            Control::Resume => self.enter(name, State::Running).signal("-CONT"),
+            ControlAction::Kill => self.enter(name, State::Stopped).kill(),
+            ControlAction::Pause => self.enter(name, State::Paused).signal("-STOP"),
+            ControlAction::Resume => self.enter(name, State::Running).signal("-CONT"),
         }
         Ok(Outcome::Done(String::new()))
     }
@@ -284,17 +287,17 @@ impl ComparedDeployment {
     /// Sends the commands of a `call` step, stopping at the first error reply.
     fn call(&self, name: &str, words: &[String]) -> Result<Outcome> {
         let instance = &self.instances[name];
-        let before = DirectorySnapshot::read_files_of_redis(instance.dir())?;
+        let before = DirectorySnapshot::read_redis_files(instance.dir())?;
         let mut client = Client::connect(instance.server.port)?;
         let mut replies = Vec::new();
         for command in words.split(|word| word == ";") {
             let command: CommandArgs =
                 command.iter().map(|word| self.expand(word).into()).collect();
-            match client.exchange(&command)? {
+            match client.send_without_retry(&command)? {
                 Value::Error(error) => {
                     let code = error.code().to_owned();
                     let message = error.to_string();
-                    let files = [before, DirectorySnapshot::read_files_of_redis(instance.dir())?];
+                    let files = [before, DirectorySnapshot::read_redis_files(instance.dir())?];
                     let refusal = RejectedStep { code, message, subjects: Vec::new(), files };
                     return Ok(Outcome::Refused(refusal));
                 }
@@ -334,12 +337,12 @@ impl ComparedDeployment {
     }
 
     /// Starts a real Redis on the RDB file `file` and returns the state that it serves.
-    pub fn load(&self, file: &Path) -> Result<ServedState> {
+    pub fn load_rdb_in_redis(&self, file: &Path) -> Result<ObservedState> {
         let dir = self.root.join("reader");
         let mut reader = Server::new(self.redis.clone(), &dir, "")?;
         fs::copy(file, dir.join("dump.rdb"))?;
         reader.start()?;
-        ServedState::read(reader.port)
+        ObservedState::read(reader.port)
     }
 
     /// Waits until replication and background saves are idle, as a careful operator would before
@@ -348,7 +351,7 @@ impl ComparedDeployment {
         let sentinels = self.instances.values().filter(|it| it.program == Program::Sentinel);
         for watcher in sentinels.filter(|it| it.state == State::Running).map(|it| it.server.port) {
             for (name, instance) in self.running() {
-                sentinel::await_server(watcher, instance.server.port)
+                sentinel::wait_for_discovery(watcher, instance.server.port)
                     .map_err(|it| it.with_context(name))?;
             }
         }
@@ -375,7 +378,7 @@ impl ComparedDeployment {
         for (other, instance) in self.running() {
             let listed = format!("port={},state=", instance.server.port);
             if replicas.fields().any(|(_, replica)| replica.contains(&listed))
-                && self.primary_of(other)?.as_deref() != Some(name)
+                && self.primary_name(other)?.as_deref() != Some(name)
             {
                 return Ok(false);
             }
@@ -384,7 +387,7 @@ impl ComparedDeployment {
     }
 
     fn has_caught_up(&self, name: &str) -> Result<bool> {
-        let Some(primary) = self.primary_of(name)? else { return Ok(true) };
+        let Some(primary) = self.primary_name(name)? else { return Ok(true) };
         let port = self.server(name).port;
         match self.state(&primary) {
             State::Paused | State::Stopping => Ok(true),
@@ -395,7 +398,7 @@ impl ComparedDeployment {
                 let online = format!("port={port},state=online");
                 Ok(replicas.fields().any(|(_, replica)| replica.contains(&online))
                     && replication(port, "master_link_status")? == "up"
-                    && ServedState::read(port)? == ServedState::read(source)?)
+                    && ObservedState::read(port)? == ObservedState::read(source)?)
             }
         }
     }

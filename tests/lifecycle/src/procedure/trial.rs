@@ -8,21 +8,21 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Instant;
 
-use super::files::are_equal;
-use super::history::{History, ServedState};
-use super::script::{Action, Control, FileChange, Program, Step};
-use super::side::ComparedDeployment;
+use super::files::have_same_contents;
+use super::history::{History, ObservedState};
+use super::script::{Action, ControlAction, FileChange, Program, Step};
+use super::side::TestDeployment;
 use super::verdict::{AllowedStates, FileTracker, Outcome, compare_outcomes};
 use crate::client::{Client, CommandArgs};
-use crate::contents::{CLOCK_LEAD, Contents, Tolerance};
-use crate::failure::{Result, fault};
+use crate::contents::{DatasetContents, ExpiryTolerance, MAX_CLOCK_JUMP_AFTER_KILL};
+use crate::failure::{Result, fail_with};
 use crate::settings::Configuration;
 use crate::site::Endpoint;
-use crate::world::{Programs, redis_server_path, write_to_both};
+use crate::world::{BinaryDirs, redis_server_path, write_to_target_and_model};
 
 pub struct DifferentialRun {
-    redis: ComparedDeployment,
-    ours: ComparedDeployment,
+    redis: TestDeployment,
+    ours: TestDeployment,
     ledger: FileTracker,
     /// For each restarted server, the ways in which its data may differ from that of Redis. An
     /// entry lasts until both serve the same data again.
@@ -38,19 +38,15 @@ pub struct DifferentialRun {
 
 impl DifferentialRun {
     pub fn new(
-        programs: &Programs,
+        programs: &BinaryDirs,
         configuration: &Configuration,
         root: &Path,
     ) -> Result<DifferentialRun> {
         let redis = redis_server_path(programs, configuration);
         let ours = programs.ours.canonicalize()?;
         Ok(DifferentialRun {
-            redis: ComparedDeployment::new(&root.join("redis"), redis.clone(), redis.clone())?,
-            ours: ComparedDeployment::new(
-                &root.join("ours"),
-                ours.join("aryavarth-server"),
-                redis,
-            )?,
+            redis: TestDeployment::new(&root.join("redis"), redis.clone(), redis.clone())?,
+            ours: TestDeployment::new(&root.join("ours"), ours.join("aryavarth-server"), redis)?,
             ledger: FileTracker::default(),
             allowances: BTreeMap::new(),
             writes: Vec::new(),
@@ -68,9 +64,9 @@ impl DifferentialRun {
     }
 
     pub fn run_step(&mut self, step: &Step) -> Result {
-        match self.redis.why_impossible(&step.action) {
+        match self.redis.unmet_precondition(&step.action) {
             Some(obstacle) if self.refused.is_empty() => {
-                return fault(format!("the script is impossible with Redis: {obstacle}"));
+                return fail_with(format!("the script is impossible with Redis: {obstacle}"));
             }
             // Skip this step, because it depends on an earlier one that was rejected.
             Some(_) => return Ok(()),
@@ -91,14 +87,14 @@ impl DifferentialRun {
     fn write(&mut self, name: &str, lines: &[String]) -> Result {
         let model = self.redis.server(name).port;
         let number = self.writes.len() + 1;
-        let lines = [lines, &history(model)?.commands_to_add(number)].concat();
-        self.writes.push(write_to_both(
+        let lines = [lines, &history(model)?.marker_commands(number)].concat();
+        self.writes.push(write_to_target_and_model(
             &Endpoint::for_server(self.ours.server(name)),
             model,
             &lines,
         )?);
         if history(model)?.0.last() != Some(&number) {
-            return fault("the script is impossible with Redis: it refuses the write");
+            return fail_with("the script is impossible with Redis: it refuses the write");
         }
         Ok(())
     }
@@ -118,7 +114,7 @@ impl DifferentialRun {
             self.redis.prepare(step)?;
             return refusal.check();
         }
-        self.ledger.forget_overwritten();
+        self.ledger.untrack_overwritten_files();
         if let Action::Files(FileChange::Remove(path)) = &step.action
             && !self.redis.path(path).exists()
         {
@@ -129,7 +125,7 @@ impl DifferentialRun {
         match ours {
             Outcome::Done(_) if changes_nothing => {
                 if let Action::Files(FileChange::Copy(from, to)) = &step.action {
-                    self.ledger.record_equal_copy(&self.redis.path(from), &self.redis.path(to));
+                    self.ledger.record_identical_copy(&self.redis.path(from), &self.redis.path(to));
                 }
                 Ok(())
             }
@@ -143,7 +139,7 @@ impl DifferentialRun {
     fn changes_no_file_of_ours(&self, action: &Action) -> bool {
         match action {
             Action::Files(FileChange::Copy(from, to)) => {
-                are_equal(&self.ours.path(from), &self.ours.path(to))
+                have_same_contents(&self.ours.path(from), &self.ours.path(to))
             }
             Action::Files(FileChange::Remove(path)) => !self.ours.path(path).exists(),
             _ => false,
@@ -161,19 +157,21 @@ impl DifferentialRun {
                     ledger.allowed_states_at_startup(&redis.data_location(name)?),
                 );
             }
-            Action::Control(name, Control::Fetch(path)) => {
-                ledger.record_fetched(&redis.data_location(name)?, &redis.path(path));
+            Action::Control(name, ControlAction::Fetch(path)) => {
+                ledger.record_snapshot_download(&redis.data_location(name)?, &redis.path(path));
             }
-            Action::Control(_, Control::Stop(_) | Control::Kill) => ledger.record_stop(),
+            Action::Control(_, ControlAction::Stop(_) | ControlAction::Kill) => {
+                ledger.record_stop()
+            }
             Action::Files(FileChange::Copy(from, to)) => {
                 ledger.record_copy(&redis.path(from), &redis.path(to));
             }
             Action::Files(FileChange::Move(from, to)) => {
                 ledger.record_copy(&redis.path(from), &redis.path(to));
-                ledger.record_touched(&redis.path(from));
+                ledger.record_file_modified(&redis.path(from));
             }
             Action::Files(FileChange::Remove(path) | FileChange::Cut(path, _)) => {
-                ledger.record_touched(&redis.path(path));
+                ledger.record_file_modified(&redis.path(path));
             }
             _ => {}
         }
@@ -187,10 +185,10 @@ impl DifferentialRun {
         let mut primaries = Vec::new();
         let mut replicas = Vec::new();
         for name in self.redis.comparable_servers()? {
-            let wanted = self.redis.primary_of(&name)?;
-            let found = self.ours.primary_of(&name)?;
+            let wanted = self.redis.primary_name(&name)?;
+            let found = self.ours.primary_name(&name)?;
             if wanted != found {
-                return fault(format!("{name} follows {found:?}, but with Redis {wanted:?}"));
+                return fail_with(format!("{name} follows {found:?}, but with Redis {wanted:?}"));
             }
             if wanted.is_none() { primaries.push(name) } else { replicas.push(name) }
         }
@@ -220,16 +218,19 @@ impl DifferentialRun {
         let model = self.redis.server(name);
         let server = self.ours.server(name);
         let (wanted, found) =
-            match (ServedState::read(model.port)?, ServedState::read(server.port)?) {
-                (ServedState::Data(wanted), ServedState::Data(found)) => (wanted, found),
+            match (ObservedState::read(model.port)?, ObservedState::read(server.port)?) {
+                (ObservedState::Data(wanted), ObservedState::Data(found)) => (wanted, found),
                 (wanted, found) if wanted == found => return Ok(Vec::new()),
                 (wanted, found) => {
-                    return fault(format!("a read differs\nRedis: {wanted:?}\nours: {found:?}"));
+                    return fail_with(format!(
+                        "a read differs\nRedis: {wanted:?}\nours: {found:?}"
+                    ));
                 }
             };
         let allowance = self.allowances.remove(name).unwrap_or_default();
-        let kept = allowance.extra_writes(&wanted, &found, |file| data(self.redis.load(file)?))?;
-        self.ledger.record_served(&self.redis.data_location(name)?, &found);
+        let kept = allowance
+            .extra_writes(&wanted, &found, |file| data(self.redis.load_rdb_in_redis(file)?))?;
+        self.ledger.record_observed_history(&self.redis.data_location(name)?, &found);
         if !kept.is_empty() {
             self.allowances.insert(name.to_owned(), allowance);
         }
@@ -238,18 +239,23 @@ impl DifferentialRun {
 
     /// Checks that servers with the same write history have the same keys, deadlines and functions.
     fn compare_data(&self) -> Result {
-        let others = self.begun.elapsed() + CLOCK_LEAD;
+        let others = self.begun.elapsed() + MAX_CLOCK_JUMP_AFTER_KILL;
         for name in self.redis.comparable_servers()? {
             let model = self.redis.server(&name);
             let server = self.ours.server(&name);
-            let served = ServedState::read(model.port)?;
-            if matches!(served, ServedState::Data(_)) && served == ServedState::read(server.port)? {
-                let wanted = Contents::read(&Endpoint::for_server(model), &Contents::default())?;
-                let found = Contents::read(&Endpoint::for_server(server), &wanted)?;
-                wanted.require_same(
+            let served = ObservedState::read(model.port)?;
+            if matches!(served, ObservedState::Data(_))
+                && served == ObservedState::read(server.port)?
+            {
+                let wanted = DatasetContents::read(
+                    &Endpoint::for_server(model),
+                    &DatasetContents::default(),
+                )?;
+                let found = DatasetContents::read(&Endpoint::for_server(server), &wanted)?;
+                wanted.ensure_equal(
                     &name,
                     &found,
-                    &Tolerance { others, ..Tolerance::default() },
+                    &ExpiryTolerance { others, ..ExpiryTolerance::default() },
                 )?;
             }
         }
@@ -258,12 +264,14 @@ impl DifferentialRun {
 }
 
 fn history(port: u16) -> Result<History> {
-    data(ServedState::read(port)?)
+    data(ObservedState::read(port)?)
 }
 
-fn data(served: ServedState) -> Result<History> {
+fn data(served: ObservedState) -> Result<History> {
     match served {
-        ServedState::Data(history) => Ok(history),
-        ServedState::Error(code) => fault(format!("the script is impossible with Redis: {code}")),
+        ObservedState::Data(history) => Ok(history),
+        ObservedState::Error(code) => {
+            fail_with(format!("the script is impossible with Redis: {code}"))
+        }
     }
 }

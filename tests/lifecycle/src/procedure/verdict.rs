@@ -27,7 +27,7 @@ use std::path::{Path, PathBuf};
 
 use super::files::{DirectorySnapshot, FileStamp};
 use super::history::History;
-use crate::failure::{Result, fault};
+use crate::failure::{Result, fail_with};
 
 /// The result of running a step on either Redis or Aryavarth.
 pub enum Outcome {
@@ -51,11 +51,11 @@ impl RejectedStep {
     pub fn check(&self) -> Result {
         let RejectedStep { message, subjects, files: [before, after], .. } = self;
         if !subjects.is_empty() && !subjects.iter().any(|it| message.contains(it)) {
-            return fault(format!("the refusal names no file and no setting\n{message}"));
+            return fail_with(format!("the refusal names no file and no setting\n{message}"));
         }
         match before.differences(after) {
             changed if changed.is_empty() => Ok(()),
-            changed => fault(format!("the refusal has changed files\n{changed:?}\n{message}")),
+            changed => fail_with(format!("the refusal has changed files\n{changed:?}\n{message}")),
         }
     }
 }
@@ -66,13 +66,15 @@ pub fn compare_outcomes(redis: &Outcome, ours: &Outcome) -> Result {
     match (redis, ours) {
         (Outcome::Done(wanted), Outcome::Done(found)) if wanted == found => Ok(()),
         (Outcome::Done(wanted), Outcome::Done(found)) => {
-            fault(format!("the replies differ\nRedis: {wanted}\nours: {found}"))
+            fail_with(format!("the replies differ\nRedis: {wanted}\nours: {found}"))
         }
         (Outcome::Refused(wanted), Outcome::Refused(found)) if wanted.code == found.code => Ok(()),
         (_, Outcome::Refused(found)) => {
-            fault(format!("we refuse, unlike Redis\n{}", found.message))
+            fail_with(format!("we refuse, unlike Redis\n{}", found.message))
         }
-        (Outcome::Refused(wanted), _) => fault(format!("only Redis refuses\n{}", wanted.message)),
+        (Outcome::Refused(wanted), _) => {
+            fail_with(format!("only Redis refuses\n{}", wanted.message))
+        }
     }
 }
 
@@ -127,12 +129,12 @@ impl AllowedStates {
         };
         match ours.writes_since(redis) {
             Some(more) if is_allowed()? => Ok(more),
-            Some(_) => fault(format!(
+            Some(_) => fail_with(format!(
                 "we serve data that the operator has replaced or never had here\n\
                  Redis: {redis}\nours: {ours}"
             )),
             None => {
-                fault(format!("we lack writes that Redis serves\nRedis: {redis}\nours: {ours}"))
+                fail_with(format!("we lack writes that Redis serves\nRedis: {redis}\nours: {ours}"))
             }
         }
     }
@@ -157,7 +159,7 @@ pub struct FileTracker {
 }
 
 impl FileTracker {
-    pub fn record_served(&mut self, place: &DataLocation, history: &History) {
+    pub fn record_observed_history(&mut self, place: &DataLocation, history: &History) {
         let key = (place.dir.clone(), place.dbfilename.clone());
         // An existing store is never removed or hidden, even if persistence is later disabled.
         if !place.keeps_nothing || self.served.contains_key(&key) {
@@ -169,7 +171,7 @@ impl FileTracker {
     }
 
     /// Records that the operator has added, changed or removed `path`.
-    pub fn record_touched(&mut self, path: &Path) {
+    pub fn record_file_modified(&mut self, path: &Path) {
         self.served.retain(|(dir, _), _| !dir.starts_with(path));
         self.touched.retain(|other, _| !other.starts_with(path));
         self.fetched.take_if(|(file, _)| file.starts_with(path));
@@ -179,7 +181,7 @@ impl FileTracker {
 
     /// Records a copy like [`record_copy`](FileTracker::record_copy), for a destination that
     /// already had identical contents.
-    pub fn record_equal_copy(&mut self, from: &Path, to: &Path) {
+    pub fn record_identical_copy(&mut self, from: &Path, to: &Path) {
         let was_changed =
             self.touched.keys().any(|path| path.starts_with(to) && !self.unchanged.contains(path));
         self.record_copy(from, to);
@@ -194,7 +196,7 @@ impl FileTracker {
         if self.fetched == Some((from.to_owned(), to.to_owned())) {
             return;
         }
-        self.record_touched(to);
+        self.record_file_modified(to);
         for ((dir, dbfilename), history) in self.served.clone() {
             if dir == from {
                 self.served.insert((to.to_owned(), dbfilename), history);
@@ -204,7 +206,7 @@ impl FileTracker {
         let touched: Vec<PathBuf> = self.touched.keys().cloned().collect();
         for rest in touched.iter().flat_map(|path| path.strip_prefix(from)) {
             if rest != Path::new("") {
-                self.record_touched(&to.join(rest));
+                self.record_file_modified(&to.join(rest));
                 if self.unchanged.contains(&from.join(rest)) {
                     self.unchanged.insert(to.join(rest));
                 }
@@ -214,9 +216,9 @@ impl FileTracker {
 
     /// Records that a snapshot of the server at `source` was fetched to `path`. Fetching into the
     /// server's own RDB file counts as a save.
-    pub fn record_fetched(&mut self, source: &DataLocation, path: &Path) {
+    pub fn record_snapshot_download(&mut self, source: &DataLocation, path: &Path) {
         if path != source.rdb_file() {
-            self.record_touched(path);
+            self.record_file_modified(path);
         }
         self.fetched = Some((path.to_owned(), source.rdb_file()));
     }
@@ -226,7 +228,7 @@ impl FileTracker {
     }
 
     /// Forgets the touched files that Redis has since overwritten.
-    pub fn forget_overwritten(&mut self) {
+    pub fn untrack_overwritten_files(&mut self) {
         self.touched.retain(|path, stamp| FileStamp::for_path(path) == *stamp);
     }
 
@@ -262,7 +264,7 @@ mod tests {
     /// Creates a tracker in which `place` has served the writes 1, 2 and 3.
     fn ledger(place: &DataLocation) -> FileTracker {
         let mut ledger = FileTracker::default();
-        ledger.record_served(place, &History(vec![1, 2, 3]));
+        ledger.record_observed_history(place, &History(vec![1, 2, 3]));
         ledger
     }
 
@@ -274,7 +276,7 @@ mod tests {
         redis: &[usize],
         ours: &[usize],
     ) -> bool {
-        ledger.forget_overwritten();
+        ledger.untrack_overwritten_files();
         let redis = History(redis.to_vec());
         let ours = History(ours.to_vec());
         ledger
@@ -302,8 +304,8 @@ mod tests {
         let with_backup = || {
             let mut ledger = ledger(&own);
             std::fs::write(own.rdb_file(), "backup").unwrap();
-            ledger.record_touched(&own.rdb_file());
-            ledger.record_served(&own, &History(vec![1, 2, 3]));
+            ledger.record_file_modified(&own.rdb_file());
+            ledger.record_observed_history(&own, &History(vec![1, 2, 3]));
             ledger
         };
         assert!(!allows(&mut with_backup(), &own, &[1], &[1, 2, 3]));
@@ -324,9 +326,9 @@ mod tests {
         let appending = DataLocation { append_only: vec![dir.path().join("aof")], ..own.clone() };
         std::fs::write(own.rdb_file(), "backup").unwrap();
         let mut ledger = ledger(&own);
-        ledger.record_equal_copy("night".as_ref(), &own.rdb_file());
+        ledger.record_identical_copy("night".as_ref(), &own.rdb_file());
         assert!(!allows(&mut ledger, &own, &[1], &[1, 2, 3]));
-        ledger.record_equal_copy("night".as_ref(), &own.rdb_file());
+        ledger.record_identical_copy("night".as_ref(), &own.rdb_file());
         ledger.allowed_states_at_startup(&appending);
         assert!(allows(&mut ledger, &own, &[1], &[1, 2, 3]));
         ledger.record_copy("night".as_ref(), &own.rdb_file());
@@ -338,15 +340,15 @@ mod tests {
     fn a_removal_counts_unless_the_server_runs_or_was_copied() {
         let own = place("a".as_ref(), "dump.rdb");
         let mut stopped = ledger(&own);
-        stopped.record_touched(&own.rdb_file());
+        stopped.record_file_modified(&own.rdb_file());
         assert!(!allows(&mut stopped, &own, &[], &[1, 2, 3]));
         let mut running = ledger(&own);
-        running.record_touched(&own.rdb_file());
-        running.record_served(&own, &History(vec![1, 2, 3]));
+        running.record_file_modified(&own.rdb_file());
+        running.record_observed_history(&own, &History(vec![1, 2, 3]));
         assert!(allows(&mut running, &own, &[], &[1, 2, 3]));
         let mut copied = ledger(&own);
         let copy = place("b".as_ref(), "dump.rdb");
-        copied.record_touched(&own.rdb_file());
+        copied.record_file_modified(&own.rdb_file());
         copied.record_copy(&own.dir, &copy.dir);
         assert!(allows(&mut copied, &copy, &[], &[1, 2, 3]));
     }

@@ -6,7 +6,7 @@
 
 use aryavarth::disk::sim::Random;
 
-use super::cluster::{Cluster, FIRST_COLD_SEED};
+use super::cluster::{Cluster, FIRST_LOW_MEMORY_SEED};
 
 /// One in this many seeds triggers background work constantly.
 const SEED_INTERVAL: u64 = 4;
@@ -36,12 +36,13 @@ impl BackgroundWork {
     /// Creates the background work schedule for a seed.
     pub fn new(seed: u64) -> BackgroundWork {
         let random = seed.is_multiple_of(SEED_INTERVAL).then(|| Random::new(!seed));
-        let page_evictions = (seed >= FIRST_COLD_SEED).then(|| Random::new(seed.rotate_left(32)));
+        let page_evictions =
+            (seed >= FIRST_LOW_MEMORY_SEED).then(|| Random::new(seed.rotate_left(32)));
         BackgroundWork { random, page_evictions }
     }
 
     /// Returns whether this run evicts keys.
-    pub fn evicts(&self) -> bool {
+    pub fn evicts_keys(&self) -> bool {
         self.random.is_some()
     }
 
@@ -73,7 +74,7 @@ impl BackgroundWork {
 
 /// Sets every machine's data limit to `excess` bytes below its current data size, or removes the
 /// limit if `excess` is `None`.
-pub fn limit_data(cluster: &Cluster, excess: Option<u64>) {
+pub fn set_maxmemory_below_usage(cluster: &Cluster, excess: Option<u64>) {
     for process in cluster.machines.values().filter_map(|machine| machine.process()) {
         process.running.server.set_maxmemory_below_usage(excess);
     }

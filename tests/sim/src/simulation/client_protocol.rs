@@ -68,13 +68,13 @@ impl TestRegister {
     }
 
     /// Returns the register that is stored as the large hash of `shard`.
-    pub fn hash(shards: ShardCount, shard: ShardId) -> TestRegister {
+    pub fn for_large_hash(shards: ShardCount, shard: ShardId) -> TestRegister {
         let name = format!("{{{}}}h", hash_tag_for_shard(shards, shard)).into_bytes();
         TestRegister { keys: vec![name.clone()], name, content: Content::Hash }
     }
 
     /// Returns the expiring single-key register with the given number in `shard`.
-    pub fn expiring(shards: ShardCount, shard: ShardId, number: u8) -> TestRegister {
+    pub fn for_expiring_key(shards: ShardCount, shard: ShardId, number: u8) -> TestRegister {
         let name = format!("{{{}}}x{number}", hash_tag_for_shard(shards, shard)).into_bytes();
         TestRegister { keys: vec![name.clone()], name, content: Content::Strings }
     }
@@ -84,7 +84,7 @@ impl TestRegister {
 pub fn hash_tag_for_shard(shards: ShardCount, shard: ShardId) -> String {
     // Cache the tags, because finding one is slow when there are many slot ranges.
     static FOUND: Mutex<BTreeMap<(ShardCount, ShardId), String>> = Mutex::new(BTreeMap::new());
-    let owns = |tag: &String| shards.range_of(Slot::for_key(tag.as_bytes())) == shard;
+    let owns = |tag: &String| shards.range_for_slot(Slot::for_key(tag.as_bytes())) == shard;
     let find = || (0..).map(|tag| format!("t{tag}")).find(owns).unwrap_or_default();
     FOUND.lock().entry((shards, shard)).or_insert_with(find).clone()
 }
@@ -125,7 +125,7 @@ const SLOWNESS: u128 = 1_050;
 
 impl RequestStyle {
     /// Returns the maximum staleness of a read in this style, in microseconds.
-    pub fn staleness(self) -> u64 {
+    pub fn max_staleness_micros(self) -> u64 {
         let RequestStyle::Stale(bound) = self else { return 0 };
         u64::try_from(bound.as_micros() * SLOWNESS / 1_000).unwrap_or(u64::MAX)
     }
@@ -202,7 +202,8 @@ impl Connection {
         request: Request,
         commands: &[Command],
     ) -> Result<Reply, RequestFailure> {
-        let mut replies = self.ask(commands).await.map_err(|Closed| unknown_outcome(request))?;
+        let mut replies =
+            self.ask(commands).await.map_err(|Closed| classify_missing_reply(request))?;
         let last = replies.pop().unwrap_or(Reply::Null);
         let first = replies.iter().find_map(|reply| match reply {
             Reply::Error(text) => Some(text.clone()),
@@ -286,7 +287,7 @@ impl Connection {
         request: Request,
         terms: TimeToLive,
     ) -> Result<Response, RequestFailure> {
-        let commands = expiry::commands(&subject.name, request, terms);
+        let commands = expiry::build_commands(&subject.name, request, terms);
         let reply = self.send_pipeline(request, &commands).await?;
         let Reply::Array(replies) = reply else {
             return Err(RequestFailure::Wrong(format!("{request:?}: {reply:?}")));
@@ -335,14 +336,14 @@ fn ends_transaction(commands: &[Command]) -> bool {
 
 /// Classifies a request that received no reply: a read can be retried, while a write may have taken
 /// effect.
-pub fn unknown_outcome(request: Request) -> RequestFailure {
+pub fn classify_missing_reply(request: Request) -> RequestFailure {
     if request == Request::Read { RequestFailure::NotNow } else { RequestFailure::Unknown }
 }
 
 /// Builds the commands for a request, optionally wrapped in a transaction.
 fn commands(subject: &TestRegister, request: Request, transaction: bool) -> Vec<Command> {
     if subject.content == Content::Hash {
-        return collections::commands(&subject.name, request, transaction);
+        return collections::build_commands(&subject.name, request, transaction);
     }
     let keys: Vec<&[u8]> = subject.keys.iter().map(Vec::as_slice).collect();
     let each = |before: &[&[u8]], after: &[&[u8]]| -> Vec<Command> {
@@ -369,11 +370,11 @@ fn commands(subject: &TestRegister, request: Request, transaction: bool) -> Vec<
     if !transaction {
         return inner;
     }
-    in_one_transaction(inner)
+    wrap_in_transaction(inner)
 }
 
 /// Wraps commands in `MULTI` and `EXEC`.
-pub fn in_one_transaction(inner: Vec<Command>) -> Vec<Command> {
+pub fn wrap_in_transaction(inner: Vec<Command>) -> Vec<Command> {
     [vec![command(&[b"MULTI"])], inner, vec![command(&[b"EXEC"])]].concat()
 }
 

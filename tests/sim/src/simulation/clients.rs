@@ -16,13 +16,13 @@ use aryavarth_topology::{ShardCount, Topology};
 use parking_lot::Mutex;
 
 use super::client_protocol::{
-    Connection, RequestFailure, RequestStyle, Response, TestRegister, unknown_outcome,
+    Connection, RequestFailure, RequestStyle, Response, TestRegister, classify_missing_reply,
 };
 use super::expiry::TimeToLive;
 use super::history::{Call, History, begin_call, complete_call};
 use super::machine::MachineId;
-use super::queues::Queues;
-use super::stream_history::Streams;
+use super::queues::QueueHistories;
+use super::stream_history::StreamHistories;
 use super::trace::Trace;
 
 /// The range from which a client's reply timeout is drawn, in milliseconds.
@@ -45,8 +45,8 @@ pub struct RunningNode {
 
 impl RunningNode {
     /// Returns the Raft group of `shard`, if this node has a replica of it.
-    pub fn group(&self, shard: ShardId) -> Option<Group> {
-        self.server.group(shard)
+    pub fn raft_group(&self, shard: ShardId) -> Option<Group> {
+        self.server.raft_group(shard)
     }
 }
 
@@ -111,15 +111,15 @@ pub enum WorkloadValueType {
 }
 
 /// Number of expiring keys that clients use in each shard.
-pub const EXPIRING: u8 = 2;
+pub const EXPIRING_KEYS_PER_SHARD: u8 = 2;
 
 pub struct Client {
     pub number: u64,
     pub habits: Workload,
     pub directory: NodeRegistry,
     pub history: History,
-    pub queues: Queues,
-    pub streams: Streams,
+    pub queues: QueueHistories,
+    pub streams: StreamHistories,
     pub trace: Trace,
     pub random: Random,
     pub connections: BTreeMap<MachineId, Connection>,
@@ -141,14 +141,14 @@ impl Client {
                 continue;
             }
             let expires = self.random.chance(self.habits.expiring);
-            let subjects = if expires { EXPIRING } else { self.habits.subjects };
+            let subjects = if expires { EXPIRING_KEYS_PER_SHARD } else { self.habits.subjects };
             let number = u8::try_from(self.random.below(u64::from(subjects))).unwrap_or(0);
             let (subject, request, words) = if expires {
                 // The last key is rarely written, so that it has time to expire.
-                let is_quiet = number == EXPIRING - 1 && !self.random.chance(30);
+                let is_quiet = number == EXPIRING_KEYS_PER_SHARD - 1 && !self.random.chance(30);
                 let request = if is_quiet { Request::Read } else { self.random_expiring_request() };
                 let words = RequestStyle::Until(TimeToLive::random(request, &mut self.random));
-                (TestRegister::expiring(self.habits.shards, shard, number), request, words)
+                (TestRegister::for_expiring_key(self.habits.shards, shard, number), request, words)
             } else {
                 let (request, words) = self.random_request_and_style();
                 (TestRegister::new(self.habits.shards, shard, number), request, words)
@@ -172,9 +172,9 @@ impl Client {
 
     fn random_expiring_request(&mut self) -> Request {
         match self.random.below(12) {
-            0..3 => Request::Set(self.history.new_value()),
-            3..5 => Request::Replace(self.history.new_value()),
-            5 => Request::Claim(self.history.new_value()),
+            0..3 => Request::Set(self.history.next_unique_value()),
+            3..5 => Request::Replace(self.history.next_unique_value()),
+            5 => Request::Claim(self.history.next_unique_value()),
             6 if self.random.chance(500) => Request::Remove,
             _ => Request::Read,
         }
@@ -183,8 +183,7 @@ impl Client {
     /// Records a call in the history, along with the value's expiry time if the key expires.
     fn record_call(&self, call: Call, words: RequestStyle, reported: Option<Response>) {
         let RequestStyle::Until(terms) = words else { return self.history.add(call) };
-        let deadline =
-            reported.map_or(terms.deadline_without_reply(), |reported| reported.deadline);
+        let deadline = reported.map_or(terms.inferred_deadline(), |reported| reported.deadline);
         if let Err(why) = self.history.add_with_deadline(call, deadline) {
             self.trace.record_violation(format_args!("{why}"));
         }
@@ -214,7 +213,7 @@ impl Client {
         for _ in 0..ATTEMPTS {
             // Start a new call for each attempt, because earlier attempts were rejected and had no
             // effect.
-            let since = self.trace.now().saturating_sub(words.staleness());
+            let since = self.trace.now().saturating_sub(words.max_staleness_micros());
             let call = begin_call(self.number, &subject.name, request, since);
             let Some(machine) = hint.or_else(|| self.directory.random_machine(&mut self.random))
             else {
@@ -273,8 +272,9 @@ impl Client {
         let mut connection = self.connection(machine)?;
         let asking = connection.request(subject, request, words);
         let timeout = self.random.millis(TIMEOUT);
-        let reported =
-            tokio::time::timeout(timeout, asking).await.map_err(|_| unknown_outcome(request))?;
+        let reported = tokio::time::timeout(timeout, asking)
+            .await
+            .map_err(|_| classify_missing_reply(request))?;
         tokio::time::sleep(self.random.millis(0..=3)).await;
         // Keep the connection only on success. Closing it discards the remainder of a rejected
         // transaction.

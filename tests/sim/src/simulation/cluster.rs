@@ -11,10 +11,10 @@ use aryavarth_settings::{OnCorruption, Switch};
 use aryavarth_topology::{ReplicationFactor, ShardCount, Sharding};
 
 use super::clients::NodeRegistry;
-use super::disk_corruption::{DiskDamage, check_no_false_alarms};
+use super::disk_corruption::{DiskDamage, check_no_spurious_corruption};
 use super::expiry::WallClockHistory;
 use super::machine::{Environment, Machine, MachineId, Settings};
-use super::trace::{Events, Trace};
+use super::trace::{Trace, TraceMode};
 
 /// Time limit for bootstrapping the cluster, and for each step at the end of a run.
 pub const TIMEOUT: Duration = Duration::from_secs(20);
@@ -27,7 +27,7 @@ pub const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(60);
 pub const FIRST_REPLICATED_SEED: u64 = 1_000_000;
 /// The first seed in which the nodes' logs exceed their memory. The lower seed ranges repeat from
 /// here: sharded clusters first, then replicated servers.
-pub const FIRST_COLD_SEED: u64 = 2_000_000;
+pub const FIRST_LOW_MEMORY_SEED: u64 = 2_000_000;
 /// The memory budget for records in low-memory runs, in bytes.
 const TINY_BUDGET: u64 = 8 << 10;
 
@@ -58,10 +58,10 @@ pub struct Cluster {
 
 impl Cluster {
     /// Creates the cluster configuration for a seed, without any machines yet.
-    pub fn new(seed: u64, events: Events) -> Cluster {
+    pub fn new(seed: u64, events: TraceMode) -> Cluster {
         let mut random = Random::new(seed ^ 0x005E_ED0F_A11C_E000);
         let network_random = random.fork();
-        let is_replicated = seed % FIRST_COLD_SEED >= FIRST_REPLICATED_SEED;
+        let is_replicated = seed % FIRST_LOW_MEMORY_SEED >= FIRST_REPLICATED_SEED;
         let counts: &[u16] = match seed % 12 {
             _ if is_replicated => &[1],
             // Use more shards, so that several are split concurrently while others are being moved.
@@ -76,7 +76,7 @@ impl Cluster {
             _ => Sharding::Fixed(shards),
         };
         let replicated = if is_replicated { Switch::Yes } else { Switch::No };
-        let memory_budget = (seed >= FIRST_COLD_SEED).then_some(TINY_BUDGET);
+        let memory_budget = (seed >= FIRST_LOW_MEMORY_SEED).then_some(TINY_BUDGET);
         let settings = Settings { replicated, memory_budget, ..Settings::randomized(&mut random) };
         let environment = Environment::new(events, network_random, sharding, settings);
         let (machines, factor) = *random.pick(&[(3, 3), (3, 3), (4, 3), (5, 3), (5, 5)]);
@@ -104,19 +104,19 @@ impl Cluster {
     }
 
     /// Returns whether nodes that stay offline are eventually declared lost.
-    pub fn declares_nodes_lost(&self) -> bool {
+    pub fn is_node_loss_detection_enabled(&self) -> bool {
         self.environment.settings.lost_after > 0
     }
 
     /// Fails with the first violated guarantee.
-    pub fn check(&self) -> Result<(), String> {
-        self.trace.first_violation().map_or_else(|| check_no_false_alarms(self), Err)
+    pub fn check_invariants(&self) -> Result<(), String> {
+        self.trace.first_violation().map_or_else(|| check_no_spurious_corruption(self), Err)
     }
 
     /// Waits without moving the wall clocks, then checks for a violated guarantee.
     pub async fn sleep(&self, span: Duration) -> Result<(), String> {
         tokio::time::sleep(span).await;
-        self.check()
+        self.check_invariants()
     }
 
     /// Adds a powered-off machine with an empty disk.
@@ -135,7 +135,7 @@ impl Cluster {
     pub fn advance_clocks(&mut self, span: Duration) {
         self.today.0 += span.as_millis() as u64;
         for machine in self.machines.values() {
-            machine.disk().advance(span);
+            machine.disk().advance_clocks(span);
         }
         self.record_clocks();
     }

@@ -19,13 +19,13 @@ use aryavarth_testkit::Reply;
 use aryavarth_testkit::linearizability::{Answer, Request};
 
 use super::client_protocol::{
-    Command, RequestFailure, RequestStyle, TestRegister, command, in_one_transaction,
+    Command, RequestFailure, RequestStyle, TestRegister, command, wrap_in_transaction,
 };
 use super::clients::Client;
 use super::judge::FinalCheckClient;
 use super::machine::MachineId;
-use super::queues::Queues;
-use super::stream_history::Streams;
+use super::queues::QueueHistories;
+use super::stream_history::StreamHistories;
 
 /// One in this many seeds runs the collection clients.
 const SEED_INTERVAL: u64 = 5;
@@ -41,8 +41,8 @@ pub struct Collections {
     /// A separate generator, so that the collection workload does not change a seed's other random
     /// decisions.
     pub random: Option<Random>,
-    pub queues: Queues,
-    pub streams: Streams,
+    pub queues: QueueHistories,
+    pub streams: StreamHistories,
 }
 
 impl Collections {
@@ -50,7 +50,11 @@ impl Collections {
     pub fn new(seed: u64) -> Collections {
         let random =
             (seed % SEED_INTERVAL == SEED_INTERVAL - 1).then(|| Random::new(!seed ^ 0xC011));
-        Collections { random, queues: Queues::default(), streams: Streams::default() }
+        Collections {
+            random,
+            queues: QueueHistories::default(),
+            streams: StreamHistories::default(),
+        }
     }
 
     /// Checks the collections of all shards.
@@ -59,8 +63,10 @@ impl Collections {
             return Ok(());
         }
         for &shard in &judge.cluster.shards {
-            let subject =
-                TestRegister::hash(judge.cluster.environment.sharding.max_shards(), shard);
+            let subject = TestRegister::for_large_hash(
+                judge.cluster.environment.sharding.max_shards(),
+                shard,
+            );
             judge.request_with_retries(shard, &subject, Request::Read, RequestStyle::Plain).await?;
             self.queues.check_final_state(judge, shard).await?;
             self.streams.check_final_state(judge, shard).await?;
@@ -81,7 +87,7 @@ impl Client {
             4..7 => return self.send_stream_request(shard, hint).await,
             _ => {}
         }
-        let subject = TestRegister::hash(self.habits.shards, shard);
+        let subject = TestRegister::for_large_hash(self.habits.shards, shard);
         let (request, words) = match self.random.below(10) {
             0 => (Request::Remove, RequestStyle::Plain),
             1..3 => (Request::Set(self.random.below(1_000_000) * 1_000), RequestStyle::Transaction),
@@ -101,7 +107,7 @@ impl Client {
 
 /// Builds the commands for a request on a hash. They never read elements after a write, because a
 /// failed read would leave the request partly applied.
-pub fn commands(key: &[u8], request: Request, transaction: bool) -> Vec<Command> {
+pub fn build_commands(key: &[u8], request: Request, transaction: bool) -> Vec<Command> {
     let inner = match request {
         Request::Read => vec![command(&[b"HGETALL", key])],
         Request::Remove => vec![command(&[b"DEL", key])],
@@ -126,7 +132,7 @@ pub fn commands(key: &[u8], request: Request, transaction: bool) -> Vec<Command>
     if !transaction && inner.len() == 1 {
         return inner;
     }
-    in_one_transaction(inner)
+    wrap_in_transaction(inner)
 }
 
 /// Interprets the replies to a request on a hash as its logical result.

@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth::Effect;
+use aryavarth::WriteEffect;
 use aryavarth_node::reserved::TOPOLOGY;
 use aryavarth_replication::entry_log::{NewEntry, Payload};
 use aryavarth_replication::simulation::read_voters;
@@ -28,7 +28,7 @@ const PROMPTLY: Duration = Duration::from_millis(100);
 /// Verifies that the cluster never drops a replica that it still needs. Clones share the same
 /// state.
 #[derive(Clone, Debug)]
-pub struct CopyChecker {
+pub struct ReplicaCountChecker {
     state: Arc<Mutex<State>>,
     trace: Trace,
 }
@@ -51,7 +51,9 @@ impl State {
     /// operator has forced one of the `leaving` nodes to drain.
     fn in_force(&self, leaving: &NodeSet) -> Option<&Topology> {
         let is_known = self.rules_changed.is_none_or(|at| at.elapsed() > GRACE);
-        self.topology.as_ref().filter(|it| is_known && it.forced_drains().is_disjoint(leaving))
+        self.topology
+            .as_ref()
+            .filter(|it| is_known && it.force_draining_nodes().is_disjoint(leaving))
     }
 
     fn copies(&self, nodes: &NodeSet) -> usize {
@@ -59,7 +61,7 @@ impl State {
     }
 
     fn record_topology(&mut self, new: Topology) {
-        let rules = |it: &Topology| (it.replication_factor(), it.forced_drains());
+        let rules = |it: &Topology| (it.replication_factor(), it.force_draining_nodes());
         match &self.topology {
             Some(old) if old.epoch() > new.epoch() => return,
             Some(old) if rules(old) != rules(&new) => self.rules_changed = Some(Instant::now()),
@@ -69,9 +71,9 @@ impl State {
     }
 }
 
-impl CopyChecker {
-    pub fn new(trace: Trace) -> CopyChecker {
-        CopyChecker { state: Arc::default(), trace }
+impl ReplicaCountChecker {
+    pub fn new(trace: Trace) -> ReplicaCountChecker {
+        ReplicaCountChecker { state: Arc::default(), trace }
     }
 
     pub fn on_node_started(&self, node: NodeId) {
@@ -86,7 +88,7 @@ impl CopyChecker {
         match entry.payload {
             Payload::Effects(batch) if shard == META_GROUP => {
                 for operation in batch.operations().filter(|it| it.key == TOPOLOGY) {
-                    if let Effect::Set { value, .. } = operation.effect
+                    if let WriteEffect::Set { value, .. } = operation.effect
                         && let Ok(topology) = Topology::decode(value)
                     {
                         self.state.lock().record_topology(topology);
@@ -114,7 +116,7 @@ impl CopyChecker {
         let state = self.state.lock();
         let Some(topology) = state.in_force(&(old - new)) else { return };
         let is_counted = topology.node(node).is_some_and(|it| it.state != NodeState::Gone)
-            && topology.corruption(node).is_none();
+            && topology.corruption_state(node).is_none();
         // Two voters count as one replica, because a group has two only while its single replica is
         // being moved.
         let before = if old.len() == 2 { 1 } else { old.len() };
@@ -136,7 +138,7 @@ impl CopyChecker {
         // An outdated replica may be deleted to make room for a replica of a shard that was split
         // off from it.
         let makes_way = matches!(topology.shards().sharding(), Sharding::Growing(_))
-            && topology.groups_of(node).any(|other| other > shard);
+            && topology.groups_on_node(node).any(|other| other > shard);
         let needed = usize::from(topology.replication_factor().get());
         let left = state.copies(&group.replica_nodes().collect());
         if !makes_way && left < needed {

@@ -16,7 +16,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth::disk::sim::{CrashPlan, Random, SimDisk};
-use aryavarth::{Effect, KvStore, SEGMENTS, WriteBatch};
+use aryavarth::{KvStore, SEGMENTS, WriteBatch, WriteEffect};
 use tokio::time::Instant;
 
 use super::cluster::{Cluster, PLACEMENT_TIMEOUT, TICK};
@@ -63,12 +63,12 @@ pub fn corrupt_disk(cluster: &mut Cluster) {
     }
     // Skip while placement is unfinished, because a lost node's replacement may lack entries that
     // only the victim has.
-    if cluster.declares_nodes_lost() && cluster.placement_mismatch().is_some() {
+    if cluster.is_node_loss_detection_enabled() && cluster.placement_mismatch().is_some() {
         return;
     }
     let victim = *cluster.random.pick(&whole);
     let Some(machine) = cluster.machines.get(&victim) else { return };
-    let Some(node) = cluster.environment.node_locations.newest_node_on(victim) else { return };
+    let Some(node) = cluster.environment.node_locations.latest_node_id(victim) else { return };
     let times = 1 + cluster.random.below(3);
     for _ in 0..times {
         if let Some(answered) = corrupt(machine.disk(), &mut cluster.random) {
@@ -80,7 +80,7 @@ pub fn corrupt_disk(cluster: &mut Cluster) {
 }
 
 /// Turns off corrupt machines, and replaces them.
-pub async fn replace_corrupt(
+pub async fn replace_corrupt_machines(
     cluster: &mut Cluster,
     supervisor: &mut Supervisor,
     operator: &mut Operator,
@@ -123,7 +123,7 @@ pub async fn await_repaired(
         }
         tokio::time::sleep(TICK).await;
         supervisor.supervise(cluster).await;
-        cluster.check()?;
+        cluster.check_invariants()?;
         if cluster.machines[&machine].node_id().is_some_and(|now| now != node) {
             cluster.corrupt.remove(&machine);
         } else if Instant::now() > look
@@ -190,7 +190,7 @@ pub fn find_in_segments(disk: &SimDisk, bytes: &[u8]) -> Vec<(PathBuf, u64)> {
 
 /// Checks for false alarms. A replica may be outvoted only if a value was forged, and digests may
 /// differ only if a disk was damaged.
-pub fn check_no_false_alarms(cluster: &Cluster) -> Result<(), String> {
+pub fn check_no_spurious_corruption(cluster: &Cluster) -> Result<(), String> {
     for (id, machine) in &cluster.machines {
         let Some(member) = machine.process().and_then(|it| it.running.server.node()?.member())
         else {
@@ -217,10 +217,11 @@ pub fn tamper_with_values(store: &KvStore, old: &str, new: Option<&str>) -> arya
             let entry = entry?;
             let Some(start) = entry.value.strip_suffix(old.as_bytes()) else { continue };
             let value = new.map(|new| [start, new.as_bytes()].concat());
-            let set = |value| Effect::Set { value, tag: entry.tag, expires_at: entry.expires_at };
+            let set =
+                |value| WriteEffect::Set { value, tag: entry.tag, expires_at: entry.expires_at };
             batch
                 .in_keyspace(keyspace.number())
-                .push(&entry.key, value.as_deref().map_or(Effect::Remove, set));
+                .push(&entry.key, value.as_deref().map_or(WriteEffect::Remove, set));
         }
     }
     if batch.is_empty() {

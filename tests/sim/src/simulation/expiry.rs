@@ -67,14 +67,14 @@ impl TimeToLive {
     }
 
     /// Returns the expiry time that can be inferred for a request that received no reply.
-    pub fn deadline_without_reply(self) -> Option<Deadline> {
+    pub fn inferred_deadline(self) -> Option<Deadline> {
         (self == TimeToLive::Forever).then_some(Deadline::Never)
     }
 }
 
 /// Builds the transaction for a request on an expiring key. Its last command reads the key's expiry
 /// time.
-pub fn commands(key: &[u8], request: Request, terms: TimeToLive) -> Vec<Command> {
+pub fn build_commands(key: &[u8], request: Request, terms: TimeToLive) -> Vec<Command> {
     let (option, name, amount): (&[u8], &[u8], u64) = match terms {
         TimeToLive::Milliseconds(amount) => (b"PX", b"PEXPIRE", amount),
         TimeToLive::Seconds(amount) => (b"EX", b"EXPIRE", amount),
@@ -193,7 +193,7 @@ impl Deadlines {
     ///
     /// # Errors
     /// Fails if a client read a value after it should have expired.
-    pub fn expiries(
+    pub fn synthetic_expire_calls(
         &self,
         calls: &[Call],
         clocks: &WallClockHistory,

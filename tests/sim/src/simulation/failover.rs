@@ -36,7 +36,7 @@ const NARROW: LinkFault = LinkFault::Narrow(8_000);
 impl ClusterSimulation {
     /// Runs the failover scenario. If it stops a machine, that machine is left powered off.
     pub(super) async fn check_failover(&mut self) -> Result<(), String> {
-        self.cluster.await_leaders(self.cluster.election_allowance()).await?;
+        self.cluster.await_leaders(self.cluster.election_time_limit()).await?;
         let effect_time =
             if self.collections.random.is_some() { COLLECTION_EFFECT_TIME } else { EFFECT_TIME };
         let Some(victim) = slow_down_followers(&mut self.cluster, effect_time) else {
@@ -66,7 +66,7 @@ impl ClusterSimulation {
     }
 
     fn status_at(&self, machine: MachineId) -> Option<ClusterCondition> {
-        Some(self.cluster.machines.get(&machine)?.process()?.running.server.summary()?.state)
+        Some(self.cluster.machines.get(&machine)?.process()?.running.server.health_summary()?.state)
     }
 
     async fn hand_over(&mut self, machine: MachineId) -> Result<(), String> {
@@ -104,9 +104,9 @@ impl ClusterSimulation {
 /// Slows down one or all machines other than the first shard's leader. Returns a machine whose
 /// failure would make the slow ones necessary for a quorum.
 fn slow_down_followers(cluster: &mut Cluster, effect_time: Duration) -> Option<MachineId> {
-    let leader = cluster.machines.values().find(|it| it.leads_any(&cluster.shards[..1]))?.id;
+    let leader = cluster.machines.values().find(|it| it.leads_any_shard(&cluster.shards[..1]))?.id;
     let others: Vec<_> = cluster.machines.keys().copied().filter(|id| *id != leader).collect();
-    let others = cluster.random.choose(others.len(), &others);
+    let others = cluster.random.choose_multiple(others.len(), &others);
     let slow = match cluster.random.below(4) {
         0 => {
             cluster.environment.faulty_network.set_faults([((leader, others[0]), NARROW)].into());

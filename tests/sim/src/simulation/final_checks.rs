@@ -8,7 +8,7 @@ use aryavarth_replication::ShardId;
 use aryavarth_testkit::linearizability::Request;
 use tokio::time::Instant;
 
-use super::background_work::limit_data;
+use super::background_work::set_maxmemory_below_usage;
 use super::client_protocol::{RequestStyle, TestRegister};
 use super::cluster::{self, Cluster, TICK, TIMEOUT};
 use super::expiry::{Deadline, TimeToLive};
@@ -30,9 +30,9 @@ impl ClusterSimulation {
     }
 
     pub(super) async fn run_final_checks(&mut self) -> Result<(), String> {
-        self.cluster.check()?;
-        limit_data(&self.cluster, None);
-        self.cluster.await_leaders(self.cluster.election_allowance()).await?;
+        self.cluster.check_invariants()?;
+        set_maxmemory_below_usage(&self.cluster, None);
+        self.cluster.await_leaders(self.cluster.election_time_limit()).await?;
         for &shard in &self.cluster.shards {
             self.final_check_client().check_shard_available(shard).await?;
         }
@@ -51,7 +51,7 @@ impl ClusterSimulation {
         if self.collections.random.is_some() {
             poll(&self.cluster, SEARCH_INTERVAL, element_without_root).await?;
         }
-        if self.background_work.evicts() {
+        if self.background_work.evicts_keys() {
             self.evict_all().await?;
         }
         check_replicas_agree(&self.cluster).await?;
@@ -60,12 +60,12 @@ impl ClusterSimulation {
 
     /// Checks that the history observed by the clients is linearizable.
     pub(super) fn check_history(&self) -> Result<(), String> {
-        self.cluster.check()?;
+        self.cluster.check_invariants()?;
         let mut calls = self.history.calls();
-        calls.extend(self.history.deadlines().expiries(
+        calls.extend(self.history.deadlines().synthetic_expire_calls(
             &calls,
             &self.cluster.clocks,
-            self.background_work.evicts(),
+            self.background_work.evicts_keys(),
         )?);
         aryavarth_testkit::linearizability::check(&calls)
     }
@@ -98,19 +98,23 @@ impl ClusterSimulation {
     async fn evict_all(&mut self) -> Result<(), String> {
         let mut keys = Vec::new();
         for &shard in &self.cluster.shards {
-            let subject =
-                TestRegister::expiring(self.cluster.environment.sharding.max_shards(), shard, 0);
-            let request = Request::Set(self.history.new_value());
+            let subject = TestRegister::for_expiring_key(
+                self.cluster.environment.sharding.max_shards(),
+                shard,
+                0,
+            );
+            let request = Request::Set(self.history.next_unique_value());
             let style = RequestStyle::Until(TimeToLive::Milliseconds(EXPIRY_MARGIN_MILLIS));
             self.final_check_client().request_with_retries(shard, &subject, request, style).await?;
             keys.push(subject.name);
         }
         check_replicas_agree(&self.cluster).await?;
-        limit_data(&self.cluster, Some(u64::MAX));
+        set_maxmemory_below_usage(&self.cluster, Some(u64::MAX));
         let kept = |cluster: &Cluster| {
             let mut machines = cluster.machines.values();
             machines.find_map(|machine| {
-                let records = match machine.records(cluster.clocks.latest_possible_time()) {
+                let records = match machine.unexpired_records(cluster.clocks.latest_possible_time())
+                {
                     Ok(records) => records,
                     Err(why) => return Some(why),
                 };
@@ -120,7 +124,7 @@ impl ClusterSimulation {
             })
         };
         self.supervisor.await_resolved(&mut self.cluster, TIMEOUT, kept).await?;
-        limit_data(&self.cluster, None);
+        set_maxmemory_below_usage(&self.cluster, None);
         Ok(())
     }
 }
@@ -159,9 +163,9 @@ pub(super) async fn check_replicas_agree(cluster: &Cluster) -> Result<(), String
         horizon = horizon.max(now.min(farthest));
     }
     for machine in cluster.machines.values() {
-        let mut here = machine.records(horizon)?;
-        for shard in cluster.groups() {
-            if machine.group(shard).is_none() {
+        let mut here = machine.unexpired_records(horizon)?;
+        for shard in cluster.raft_groups() {
+            if machine.raft_group(shard).is_none() {
                 continue;
             }
             let machine = machine.id;
@@ -186,10 +190,10 @@ pub(super) async fn check_replicas_agree(cluster: &Cluster) -> Result<(), String
 /// Describes a replica that has not applied every committed entry, or a dropped replica that left
 /// records behind, if there is one.
 fn lagging(cluster: &Cluster) -> Result<Option<String>, String> {
-    for shard in cluster.groups() {
+    for shard in cluster.raft_groups() {
         let chosen = cluster.environment.raft_checker.committed_count(shard);
         for machine in cluster.machines.values() {
-            let Some(group) = machine.group(shard) else { continue };
+            let Some(group) = machine.raft_group(shard) else { continue };
             if group.last_applied().map_or(0, |applied| applied.index.0 + 1) < chosen {
                 let machine = machine.id;
                 return Ok(Some(format!("machine {machine} does not catch up with shard {shard}")));
@@ -197,8 +201,8 @@ fn lagging(cluster: &Cluster) -> Result<Option<String>, String> {
         }
     }
     for machine in cluster.machines.values() {
-        let records = machine.records(cluster.clocks.latest_possible_time())?;
-        if let Some(shard) = records.keys().find(|shard| machine.group(**shard).is_none()) {
+        let records = machine.unexpired_records(cluster.clocks.latest_possible_time())?;
+        if let Some(shard) = records.keys().find(|shard| machine.raft_group(**shard).is_none()) {
             let machine = machine.id;
             return Ok(Some(format!(
                 "machine {machine} has records of shard {shard} and no replica"

@@ -61,7 +61,7 @@ impl History {
     }
 
     /// Returns a unique value that has never been written to any key.
-    pub fn new_value(&self) -> u64 {
+    pub fn next_unique_value(&self) -> u64 {
         let mut state = self.state();
         state.values += 1;
         EXPIRING_VALUE_BASE + state.values
@@ -78,7 +78,7 @@ impl History {
     }
 
     /// Returns the total number of calls and the number that were answered.
-    pub fn counts(&self) -> (usize, usize) {
+    pub fn call_counts(&self) -> (usize, usize) {
         let calls = &self.state().calls;
         (calls.len(), calls.iter().filter(|call| call.end.is_some()).count())
     }

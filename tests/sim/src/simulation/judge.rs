@@ -9,10 +9,10 @@ use aryavarth_testkit::linearizability::{Answer, Request};
 use tokio::time::{Instant, timeout};
 
 use super::client_protocol::{
-    Command, Connection, RequestFailure, RequestStyle, Response, TestRegister, in_one_transaction,
-    unknown_outcome,
+    Command, Connection, RequestFailure, RequestStyle, Response, TestRegister,
+    classify_missing_reply, wrap_in_transaction,
 };
-use super::clients::EXPIRING;
+use super::clients::EXPIRING_KEYS_PER_SHARD;
 use super::cluster::{Cluster, TICK};
 use super::expiry::{Deadline, TimeToLive};
 use super::history::{History, begin_call, complete_call};
@@ -34,7 +34,7 @@ impl FinalCheckClient<'_> {
         // until that request times out.
         let mut candidates = (carrier.0..=shard.0).rev().map(ShardId);
         let leader = candidates.find_map(|candidate| {
-            self.cluster.machines.values().find(|machine| machine.leads_any(&[candidate]))
+            self.cluster.machines.values().find(|machine| machine.leads_any_shard(&[candidate]))
         })?;
         Some(Connection::new(&leader.process()?.running.server))
     }
@@ -49,7 +49,7 @@ impl FinalCheckClient<'_> {
         words: RequestStyle,
     ) -> Result<Response, String> {
         self.request_with_retries_within(
-            self.cluster.election_allowance(),
+            self.cluster.election_time_limit(),
             shard,
             subject,
             request,
@@ -72,7 +72,7 @@ impl FinalCheckClient<'_> {
             if let Some(mut connection) = self.connect_to_leader(shard) {
                 let asking = connection.request(subject, request, words);
                 let answer = timeout(deadline - Instant::now(), asking).await;
-                match answer.unwrap_or(Err(unknown_outcome(request))) {
+                match answer.unwrap_or(Err(classify_missing_reply(request))) {
                     Ok(reported) => {
                         let call = complete_call(call, reported.answer, self.cluster.trace.now());
                         match words {
@@ -101,8 +101,8 @@ impl FinalCheckClient<'_> {
         shard: ShardId,
         reads: Vec<Command>,
     ) -> Result<Vec<Reply>, String> {
-        let commands = in_one_transaction(reads);
-        let deadline = Instant::now() + self.cluster.election_allowance();
+        let commands = wrap_in_transaction(reads);
+        let deadline = Instant::now() + self.cluster.election_time_limit();
         let mut last = None;
         while Instant::now() < deadline {
             if let Some(mut connection) = self.connect_to_leader(shard) {
@@ -137,8 +137,8 @@ impl FinalCheckClient<'_> {
     /// Returns a value that has a deadline but has not expired yet, if any shard still serves one.
     pub async fn find_unexpired_value(&self) -> Result<Option<(u64, Option<Deadline>)>, String> {
         for &shard in &self.cluster.shards {
-            for number in 0..EXPIRING {
-                let subject = TestRegister::expiring(
+            for number in 0..EXPIRING_KEYS_PER_SHARD {
+                let subject = TestRegister::for_expiring_key(
                     self.cluster.environment.sharding.max_shards(),
                     shard,
                     number,

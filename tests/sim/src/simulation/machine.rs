@@ -23,11 +23,11 @@ use tokio::task::JoinHandle;
 
 use super::client_protocol::host_name;
 use super::clients::RunningNode;
-use super::copy_checker::CopyChecker;
+use super::copy_checker::ReplicaCountChecker;
 use super::network_faults::FaultyNetwork;
 use super::raft_checker::RaftChecker;
-use super::trace::{Events, Trace};
-use super::watched_store::LogWatcher;
+use super::trace::{Trace, TraceMode};
+use super::watched_store::LogReporterFactory;
 
 /// Identifies a simulated machine. This differs from the node ID, which the cluster assigns and
 /// which can change over the machine's lifetime.
@@ -51,7 +51,7 @@ impl NodeLocations {
     /// Fails if another machine already uses that node ID, or if this machine has since been given
     /// a newer one.
     pub fn record_location(&self, machine: MachineId, node: NodeId) -> Result<(), String> {
-        if let Some(newest) = self.newest_node_on(machine).filter(|newest| *newest > node) {
+        if let Some(newest) = self.latest_node_id(machine).filter(|newest| *newest > node) {
             return Err(format!("machine {machine} is node {node} again, after it was {newest}"));
         }
         let mut nodes = self.0.lock();
@@ -62,12 +62,12 @@ impl NodeLocations {
     }
 
     /// Returns the machine that `node` runs on.
-    pub fn machine_of(&self, node: NodeId) -> Option<MachineId> {
+    pub fn machine_for_node(&self, node: NodeId) -> Option<MachineId> {
         self.0.lock().get(&node).copied()
     }
 
     /// Returns the node ID most recently assigned to `machine`.
-    pub fn newest_node_on(&self, machine: MachineId) -> Option<NodeId> {
+    pub fn latest_node_id(&self, machine: MachineId) -> Option<NodeId> {
         let nodes = self.0.lock();
         nodes.iter().rev().find(|(_, on)| **on == machine).map(|(node, _)| *node)
     }
@@ -78,7 +78,7 @@ impl NodeLocations {
 pub struct Environment {
     pub trace: Trace,
     pub raft_checker: RaftChecker,
-    pub copy_checker: CopyChecker,
+    pub copy_checker: ReplicaCountChecker,
     pub network: SimNetwork,
     /// The fault model that controls message delivery on `network`.
     pub faulty_network: FaultyNetwork,
@@ -90,13 +90,13 @@ pub struct Environment {
 
 impl Environment {
     /// Creates the environment for a run, using `random` to choose network faults.
-    pub fn new(events: Events, random: Random, sharding: Sharding, settings: Settings) -> Self {
+    pub fn new(events: TraceMode, random: Random, sharding: Sharding, settings: Settings) -> Self {
         let trace = Trace::new(events);
         let node_locations = NodeLocations::default();
         let faulty_network = FaultyNetwork::new(random, trace.clone(), node_locations.clone());
         Environment {
             raft_checker: RaftChecker::new(trace.clone(), sharding.max_shards()),
-            copy_checker: CopyChecker::new(trace.clone()),
+            copy_checker: ReplicaCountChecker::new(trace.clone()),
             trace,
             network: SimNetwork::new(Arc::new(faulty_network.clone())),
             faulty_network,
@@ -257,9 +257,9 @@ pub fn address(machine: MachineId) -> SocketAddr {
 }
 
 fn options(disk: &SimDisk, settings: Settings) -> Options {
-    let sized = settings.segment_size.map(|bytes| Options::tiny().segment_size(bytes));
+    let sized = settings.segment_size.map(|bytes| Options::tiny_for_tests().segment_size(bytes));
     let budget = settings.memory_budget.unwrap_or(u64::MAX);
-    let options = sized.unwrap_or_else(Options::tiny).memory_budget(budget);
+    let options = sized.unwrap_or_else(Options::tiny_for_tests).memory_budget(budget);
     options.durability(Durability::Os).disk(Arc::new(disk.clone()))
 }
 
@@ -308,8 +308,8 @@ impl Machine {
     }
 
     /// Returns the Raft group of `shard` if the node is running and hosts a replica of it.
-    pub fn group(&self, shard: ShardId) -> Option<Group> {
-        self.process()?.running.group(shard)
+    pub fn raft_group(&self, shard: ShardId) -> Option<Group> {
+        self.process()?.running.raft_group(shard)
     }
 
     /// Returns the machine's node ID if it is running and has joined the cluster.
@@ -318,15 +318,15 @@ impl Machine {
     }
 
     /// Returns whether this machine leads any of `shards` and is ready to serve it.
-    pub fn leads_any(&self, shards: &[ShardId]) -> bool {
-        shards.iter().any(|shard| self.group(*shard).is_some_and(|group| group.is_leader()))
+    pub fn leads_any_shard(&self, shards: &[ShardId]) -> bool {
+        shards.iter().any(|shard| self.raft_group(*shard).is_some_and(|group| group.is_leader()))
     }
 
     /// Returns the machine's records that are still unexpired at time `by`, grouped by shard.
     ///
     /// # Errors
     /// Fails if the node is not running or the records cannot be read.
-    pub fn records(&self, by: UnixMillis) -> Result<BTreeMap<ShardId, Records>, String> {
+    pub fn unexpired_records(&self, by: UnixMillis) -> Result<BTreeMap<ShardId, Records>, String> {
         let process = self.process().ok_or_else(|| format!("machine {} is down", self.id))?;
         let mut records: BTreeMap<ShardId, Records> = BTreeMap::new();
         let elements = process.store.keyspace(ELEMENTS.name, Keyspace::ordered());
@@ -334,8 +334,8 @@ impl Machine {
         for entry in process.store.iter().chain(elements.iter()) {
             let entry = entry.map_err(|error| error.to_string())?;
             if entry.expires_at.is_none_or(|deadline| deadline > by) {
-                let shard = process.running.server.shard_of(&entry.key).unwrap_or_default();
-                if entry.key == aryavarth_replication::split::horizon_key(shard) {
+                let shard = process.running.server.shard_for_key(&entry.key).unwrap_or_default();
+                if entry.key == aryavarth_replication::split::snapshot_horizon_key(shard) {
                     continue;
                 }
                 // Convert back to the stored deadline, because its wall-clock form depends on each
@@ -422,7 +422,7 @@ impl Machine {
     /// Makes one activity of the node's process hang, or lets it continue if `activity` is `None`.
     pub fn freeze(&self, activity: Option<aryavarth_replication::Activity>) {
         if let Some(process) = self.process() {
-            process.running.host.freeze(activity);
+            process.running.host.freeze_activity(activity);
         }
     }
 
@@ -455,7 +455,7 @@ impl Machine {
         };
         self.environment.trace.record(format_args!("m{} crashes: {plan:?}", self.id));
         alive.store(false, Ordering::SeqCst);
-        if let Some(node) = self.environment.node_locations.newest_node_on(self.id) {
+        if let Some(node) = self.environment.node_locations.latest_node_id(self.id) {
             self.environment.copy_checker.on_node_crashed(node);
         }
         self.disk = self.disk.crashed_image(plan);
@@ -470,14 +470,14 @@ impl Machine {
     }
 
     /// Replaces the disk with an empty one. The machine must be off.
-    pub fn wipe(&mut self) {
+    pub fn wipe_disk(&mut self) {
         let wall = Disk::wall_clock(&self.disk);
         self.disk = SimDisk::with_seed(self.random.u64());
         self.disk.set_wall_clock(wall);
     }
 
     /// Replaces the disk with an earlier image. The machine must be off.
-    pub fn roll_back(&mut self, image: SimDisk) {
+    pub fn restore_disk_image(&mut self, image: SimDisk) {
         image.set_wall_clock(Disk::wall_clock(&self.disk));
         self.disk = image;
     }
@@ -555,7 +555,7 @@ impl Machine {
     }
 
     fn setup(&mut self, start: StartupMode, alive: &Arc<AtomicBool>) -> SimServerConfig {
-        let watcher = LogWatcher {
+        let watcher = LogReporterFactory {
             disk: self.disk.clone(),
             raft_checker: self.environment.raft_checker.clone(),
             copy_checker: self.environment.copy_checker.clone(),

@@ -73,12 +73,12 @@ use std::sync::Once;
 use aryavarth::planted::{PlantedBug, inject_bug};
 use tokio::runtime::{Builder, Runtime};
 
-pub use cluster::{FIRST_COLD_SEED, FIRST_REPLICATED_SEED};
+pub use cluster::{FIRST_LOW_MEMORY_SEED, FIRST_REPLICATED_SEED};
 pub use machine::MachineId;
 pub use network_faults::{LinkFault, LinkFaults};
 pub use scale::PhaseStats;
-pub use scripted_cluster::{ClusterPlan, NoReply, ScriptedCluster};
-pub use trace::Events;
+pub use scripted_cluster::{ClusterPlan, NoReplyReason, ScriptedCluster};
+pub use trace::TraceMode;
 use world::ClusterSimulation;
 
 /// The result of running the simulation with one seed.
@@ -149,7 +149,7 @@ fn paused_runtime() -> Runtime {
 ///
 /// # Panics
 /// Panics if the runtime cannot be created.
-pub fn run(seed: u64, bug: Option<PlantedBug>, events: Events) -> Outcome {
+pub fn run(seed: u64, bug: Option<PlantedBug>, events: TraceMode) -> Outcome {
     simulate(seed, bug, || ClusterSimulation::new(seed, events), async |world| world.run().await)
 }
 
@@ -158,7 +158,12 @@ pub fn run(seed: u64, bug: Option<PlantedBug>, events: Events) -> Outcome {
 ///
 /// # Panics
 /// Panics if the runtime cannot be created.
-pub fn run_large(seed: u64, nodes: u8, events: Events, report: impl FnMut(PhaseStats)) -> Outcome {
+pub fn run_large_cluster(
+    seed: u64,
+    nodes: u8,
+    events: TraceMode,
+    report: impl FnMut(PhaseStats),
+) -> Outcome {
     let scale = async |world: &mut ClusterSimulation| {
         world.run_scaling_scenario(nodes.into(), report).await
     };
@@ -188,8 +193,8 @@ fn simulate(
         trace: hash,
         events: count,
         committed: world.cluster.shards.iter().map(|shard| checker.committed_count(*shard)).sum(),
-        leaders: checker.elected_term_count(),
-        calls: world.history.counts(),
+        leaders: checker.election_count(),
+        calls: world.history.call_counts(),
         violation: None,
     };
     let dropped = caught(|| drop(world)).and(trace.check_no_leaks());

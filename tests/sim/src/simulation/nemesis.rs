@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use aryavarth::disk::sim::{CallKind, FailedSync, Fault};
+use aryavarth::disk::sim::{CallKind, Fault, SyncFailureMode};
 use aryavarth::{KvStore, UnixMillis};
 use aryavarth_replication::entry_log::EntryIndex;
 use aryavarth_replication::simulation::LatencyRanges;
@@ -14,7 +14,7 @@ use super::disk_corruption::corrupt_disk;
 use super::machine::MachineId;
 use super::network_faults::{LinkFault, NetworkQuality};
 use super::operator::Operator;
-use super::recovery::{Recovery, crash_randomly};
+use super::recovery::{RecoveryAction, crash_randomly};
 use super::supervisor::Supervisor;
 
 /// The slowest and fastest clock rates, in millionths. The drift between them is within what leader
@@ -136,7 +136,7 @@ impl Nemesis {
             FaultKind::Transfer => transfer(cluster),
             FaultKind::GracefulStop => stop_gracefully(cluster, supervisor),
             FaultKind::Replace => operator.replace(cluster, supervisor).await,
-            FaultKind::CorruptDisk if operator.is_replacing() => {}
+            FaultKind::CorruptDisk if operator.is_replacing_node() => {}
             FaultKind::CorruptDisk => corrupt_disk(cluster),
         }
         self.next = Instant::now() + cluster.random.millis(50..=self.between);
@@ -155,7 +155,7 @@ fn running(cluster: &Cluster) -> Vec<MachineId> {
 /// Picks a random running machine as the target of a fault, preferring leaders.
 fn victim(cluster: &mut Cluster) -> Option<MachineId> {
     let running = running(cluster);
-    let leads = |id: &MachineId| cluster.machines[id].leads_any(&cluster.shards);
+    let leads = |id: &MachineId| cluster.machines[id].leads_any_shard(&cluster.shards);
     let leaders: Vec<MachineId> = running.iter().copied().filter(leads).collect();
     let from = if !leaders.is_empty() && cluster.random.chance(600) { leaders } else { running };
     (!from.is_empty()).then(|| *cluster.random.pick(&from))
@@ -166,9 +166,9 @@ async fn crash_some(cluster: &mut Cluster, supervisor: &mut Supervisor) {
     crash_randomly(cluster, victim).await;
     // If lost nodes are replaced automatically, allow outages long enough for the node to be
     // declared lost.
-    let longest = if cluster.declares_nodes_lost() { 8_000 } else { 2_500 };
+    let longest = if cluster.is_node_loss_detection_enabled() { 8_000 } else { 2_500 };
     let off = cluster.random.millis(10..=longest);
-    supervisor.schedule_recovery(off, Recovery::Start(victim));
+    supervisor.schedule_recovery(off, RecoveryAction::Start(victim));
 }
 
 /// Cuts the power to all machines simultaneously.
@@ -176,7 +176,7 @@ async fn cut_power(cluster: &mut Cluster, supervisor: &mut Supervisor) {
     for victim in running(cluster) {
         crash_randomly(cluster, victim).await;
         let off = cluster.random.millis(10..=600);
-        supervisor.schedule_recovery(off, Recovery::Start(victim));
+        supervisor.schedule_recovery(off, RecoveryAction::Start(victim));
     }
 }
 
@@ -184,7 +184,7 @@ fn pause_some(cluster: &mut Cluster, supervisor: &mut Supervisor) {
     let Some(victim) = victim(cluster) else { return };
     cluster.machines[&victim].pause();
     let span = cluster.random.millis(50..=1_500);
-    supervisor.schedule_recovery(span, Recovery::Resume(victim));
+    supervisor.schedule_recovery(span, RecoveryAction::Resume(victim));
 }
 
 /// Freezes the disk or one thread of a node, usually for long enough that its watchdog notices.
@@ -193,7 +193,7 @@ fn stall_some(cluster: &mut Cluster, supervisor: &mut Supervisor) {
     let activity = *cluster.random.pick(&[Activity::Disk, Activity::SyncThread, Activity::Worker]);
     cluster.machines[&victim].freeze(Some(activity));
     let span = cluster.random.millis(2_000..=6_000);
-    supervisor.schedule_recovery(span, Recovery::Thaw(victim));
+    supervisor.schedule_recovery(span, RecoveryAction::Thaw(victim));
 }
 
 fn partition(cluster: &mut Cluster, supervisor: &mut Supervisor) {
@@ -203,7 +203,7 @@ fn partition(cluster: &mut Cluster, supervisor: &mut Supervisor) {
         let pairs = some.iter().flat_map(|a| others.iter().flat_map(|b| both(*a, *b)));
         pairs.collect()
     };
-    let shuffled = cluster.random.choose(all.len(), &all);
+    let shuffled = cluster.random.choose_multiple(all.len(), &all);
     let cut = match cluster.random.below(5) {
         // Split the cluster into two halves that cannot reach each other.
         0 | 1 => {
@@ -234,16 +234,16 @@ fn partition(cluster: &mut Cluster, supervisor: &mut Supervisor) {
         }
     };
     cluster.trace.record(format_args!("cut {cut:?}"));
-    cluster.environment.faulty_network.set_cut_links(cut);
+    cluster.environment.faulty_network.set_disconnected_links(cut);
     let span = cluster.random.millis(100..=3_000);
-    supervisor.schedule_recovery(span, Recovery::HealNetwork);
+    supervisor.schedule_recovery(span, RecoveryAction::HealNetwork);
 }
 
 fn narrow_some(cluster: &mut Cluster, supervisor: &mut Supervisor) {
     let Some(victim) = victim(cluster) else { return };
     throttle_links(cluster, victim);
     let span = cluster.random.millis(500..=3_000);
-    supervisor.schedule_recovery(span, Recovery::HealNetwork);
+    supervisor.schedule_recovery(span, RecoveryAction::HealNetwork);
 }
 
 /// Throttles the bandwidth of all links to and from `machine`, and heals all other links.
@@ -280,7 +280,7 @@ async fn change_wall_clock(cluster: &mut Cluster, supervisor: &mut Supervisor) {
         supervisor.start(cluster, victim).await;
     }
     let span = cluster.random.millis(200..=8_000);
-    supervisor.schedule_recovery(span, Recovery::SetClock(victim));
+    supervisor.schedule_recovery(span, RecoveryAction::SetClock(victim));
 }
 
 fn slow_disk(cluster: &mut Cluster, supervisor: &mut Supervisor) {
@@ -290,7 +290,7 @@ fn slow_disk(cluster: &mut Cluster, supervisor: &mut Supervisor) {
         machine.set_apply_latency(cluster.random.millis(0..=10));
     }
     let span = cluster.random.millis(200..=3_000);
-    supervisor.schedule_recovery(span, Recovery::RestoreDiskSpeed(victim));
+    supervisor.schedule_recovery(span, RecoveryAction::RestoreDiskSpeed(victim));
 }
 
 fn fill_disk(cluster: &mut Cluster, supervisor: &mut Supervisor) {
@@ -302,16 +302,16 @@ fn fill_disk(cluster: &mut Cluster, supervisor: &mut Supervisor) {
         cluster.machines.keys().copied().filter(|id| all || *id == victim).collect();
     for machine in full {
         cluster.machines[&machine].disk().fill();
-        supervisor.schedule_recovery(span, Recovery::FreeDisk(machine));
+        supervisor.schedule_recovery(span, RecoveryAction::FreeDisk(machine));
     }
 }
 
 fn fail_sync(cluster: &mut Cluster, supervisor: &mut Supervisor) {
     let Some(victim) = victim(cluster) else { return };
-    let fault = Fault::SyncFails(FailedSync::Dropped);
+    let fault = Fault::SyncFails(SyncFailureMode::Dropped);
     cluster.machines[&victim].disk().fail_next(CallKind::Sync, fault);
     let span = cluster.random.millis(200..=1_500);
-    supervisor.schedule_recovery(span, Recovery::Restart(victim));
+    supervisor.schedule_recovery(span, RecoveryAction::Restart(victim));
 }
 
 fn purge(cluster: &mut Cluster) {
@@ -320,7 +320,7 @@ fn purge(cluster: &mut Cluster) {
     let machine = &cluster.machines[&victim];
     let Some(process) = machine.process() else { return };
     for shard in &cluster.shards {
-        let Some(group) = machine.group(*shard) else { continue };
+        let Some(group) = machine.raft_group(*shard) else { continue };
         let applied = group.last_applied().map_or(0, |applied| applied.index.0);
         process.running.host.spawn(async move {
             // Ignore errors, because the Raft group may have stopped.
@@ -339,10 +339,10 @@ fn maintain(cluster: &mut Cluster, what: &str, work: fn(&KvStore) -> bool) {
 
 fn transfer(cluster: &mut Cluster) {
     let shard = *cluster.random.pick(&cluster.shards);
-    let leader = cluster.machines.values().find(|machine| machine.leads_any(&[shard]));
-    let Some((id, process, group)) = leader
-        .and_then(|machine| Some((machine.node_id()?, machine.process()?, machine.group(shard)?)))
-    else {
+    let leader = cluster.machines.values().find(|machine| machine.leads_any_shard(&[shard]));
+    let Some((id, process, group)) = leader.and_then(|machine| {
+        Some((machine.node_id()?, machine.process()?, machine.raft_group(shard)?))
+    }) else {
         return;
     };
     let members = group.status().members.into_iter();
@@ -354,7 +354,7 @@ fn transfer(cluster: &mut Cluster) {
     let to = *cluster.random.pick(&others);
     process.running.host.spawn(async move {
         // Ignore errors, because the target may not win the election.
-        let _ = group.transfer(to).await;
+        let _ = group.transfer_leadership_to(to).await;
     });
 }
 
@@ -365,5 +365,5 @@ fn stop_gracefully(cluster: &mut Cluster, supervisor: &mut Supervisor) {
     let server = std::sync::Arc::clone(&process.running.server);
     process.running.host.spawn(async move { server.transfer_leaderships().await });
     let span = cluster.random.millis(200..=3_000);
-    supervisor.schedule_recovery(span, Recovery::Restart(victim));
+    supervisor.schedule_recovery(span, RecoveryAction::Restart(victim));
 }

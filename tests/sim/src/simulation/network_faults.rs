@@ -99,7 +99,7 @@ impl FaultyNetwork {
     }
 
     /// Cuts the given one-way links and heals all others.
-    pub fn set_cut_links(&self, cut: BTreeSet<(MachineId, MachineId)>) {
+    pub fn set_disconnected_links(&self, cut: BTreeSet<(MachineId, MachineId)>) {
         self.set_faults(cut.into_iter().map(|link| (link, LinkFault::Cut)).collect());
     }
 
@@ -111,7 +111,8 @@ impl FaultyNetwork {
         let mut state = self.state();
         let State { last, node_locations, faults: before, .. } = &mut *state;
         last.retain(|(from, to, _), _| {
-            let link = node_locations.machine_of(*from).zip(node_locations.machine_of(*to));
+            let link =
+                node_locations.machine_for_node(*from).zip(node_locations.machine_for_node(*to));
             let is_narrow = |all: &LinkFaults| {
                 matches!(link.and_then(|link| all.get(&link)), Some(LinkFault::Narrow(_)))
             };
@@ -125,8 +126,8 @@ impl State {
     fn fault(&self, message: &SimMessage) -> Option<LinkFault> {
         let ends = self
             .node_locations
-            .machine_of(message.from)
-            .zip(self.node_locations.machine_of(message.to));
+            .machine_for_node(message.from)
+            .zip(self.node_locations.machine_for_node(message.to));
         self.faults.get(&ends?).copied()
     }
 

@@ -67,8 +67,9 @@ impl Replacement {
     fn is_done(&self, directory: &NodeRegistry) -> bool {
         let newest = directory.newest_topology();
         newest.is_some_and(|known| {
-            let is_out =
-                |node: &Node| node.state == NodeState::Gone && is_only_placeholder(&known, node.id);
+            let is_out = |node: &Node| {
+                node.state == NodeState::Gone && is_awaiting_replacement(&known, node.id)
+            };
             nodes_on(&known, self.from).all(is_out)
                 && nodes_on(&known, self.to).any(|node| node.state == NodeState::Active)
         })
@@ -89,14 +90,17 @@ impl Operator {
     /// Starts replacing one of the machines with a new one, unless a replacement is already in
     /// progress.
     pub async fn replace(&mut self, cluster: &mut Cluster, supervisor: &mut Supervisor) {
-        if self.is_replacing() {
+        if self.is_replacing_node() {
             return;
         }
         let leaves = |id: &MachineId| match cluster.corrupt.contains_key(id) {
             // Skip a node with a corrupt store if it is configured to rejoin automatically.
             true => !cluster.replaces_corrupt_nodes(),
             // A machine that has not joined the cluster yet cannot be removed from it.
-            false => cluster.machines[id].node_id().is_some() || !cluster.declares_nodes_lost(),
+            false => {
+                cluster.machines[id].node_id().is_some()
+                    || !cluster.is_node_loss_detection_enabled()
+            }
         };
         let mut members: Vec<MachineId> = cluster.members.iter().copied().filter(leaves).collect();
         if let Some(corrupt) = members.iter().find(|id| cluster.corrupt.contains_key(id)).copied() {
@@ -108,7 +112,7 @@ impl Operator {
         }
     }
 
-    pub fn is_replacing(&self) -> bool {
+    pub fn is_replacing_node(&self) -> bool {
         !self.replacing.is_empty()
     }
 
@@ -148,7 +152,7 @@ impl Operator {
         supervisor: &mut Supervisor,
     ) -> Result<(), String> {
         let deadline = Instant::now() + PLACEMENT_TIMEOUT;
-        while self.is_replacing() {
+        while self.is_replacing_node() {
             if Instant::now() > deadline {
                 return Err(format!(
                     "a node is not replaced though all is well: {}",
@@ -158,7 +162,7 @@ impl Operator {
             tokio::time::sleep(TICK).await;
             supervisor.supervise(cluster).await;
             self.finish_replacements(cluster).await;
-            cluster.check()?;
+            cluster.check_invariants()?;
         }
         Ok(())
     }
@@ -172,9 +176,9 @@ fn nodes_on(topology: &Topology, machine: MachineId) -> impl Iterator<Item = &No
 
 /// Returns whether the removed node `gone` is only still listed in Raft groups that have no other
 /// node to replace it with.
-pub fn is_only_placeholder(topology: &Topology, gone: NodeId) -> bool {
-    let active = topology.nodes_in(NodeState::Active);
-    topology.groups_of(gone).filter_map(|shard| topology.replicas(shard)).all(|group| {
+pub fn is_awaiting_replacement(topology: &Topology, gone: NodeId) -> bool {
+    let active = topology.nodes_in_state(NodeState::Active);
+    topology.groups_on_node(gone).filter_map(|shard| topology.replicas(shard)).all(|group| {
         group.running.is_none() && active.iter().all(|node| group.voters.contains(node))
     })
 }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use aryavarth_replication::{NodeId, ShardId};
-use aryavarth_topology::{NodeState, ShardMap, desired_shard_width, group_size};
+use aryavarth_topology::{NodeState, ShardMap, desired_voter_count, max_ranges_per_shard};
 use tokio::time::Instant;
 
 use super::cluster::{Cluster, TICK};
@@ -15,7 +15,7 @@ const ELECTIONS: u32 = 12;
 
 impl Cluster {
     /// Describes a Raft group that has fewer voters than the replication factor, if there is one.
-    pub fn find_under_replicated(&self) -> Option<String> {
+    pub fn find_under_replicated_group(&self) -> Option<String> {
         let copies = usize::from(self.factor.get());
         let newest = self.directory.newest_topology();
         let mut groups = newest.iter().flat_map(|topology| topology.groups());
@@ -29,10 +29,10 @@ impl Cluster {
         let Some(topology) = self.directory.newest_topology() else {
             return Some("no node knows the cluster".to_owned());
         };
-        let active = topology.nodes_in(NodeState::Active);
+        let active = topology.nodes_in_state(NodeState::Active);
         // Removed nodes may remain in a group only as placeholders, while no other node could
         // replace them.
-        let gone = topology.nodes_in(NodeState::Gone);
+        let gone = topology.nodes_in_state(NodeState::Gone);
         let members = self.members.iter().map(|id| (*id, self.machines[id].node_id()));
         let members: Vec<(MachineId, Option<NodeId>)> = members.collect();
         let is_there = |(_, node): &(_, Option<NodeId>)| node.is_some_and(|n| active.contains(&n));
@@ -42,15 +42,15 @@ impl Cluster {
             return Some(format!("the nodes are {known:?}, and not {members:?}"));
         }
         let shards = topology.shards();
-        let widest = desired_shard_width(&topology);
-        if shards.shards().any(|shard| shards.range_count(shard) > widest) {
+        let widest = max_ranges_per_shard(&topology);
+        if shards.shards().any(|shard| shards.slot_range_count(shard) > widest) {
             return Some(format!("{} nodes have the shards {shards:?}", active.len()));
         }
         for (shard, group) in topology.groups() {
             let kept = &group.voters & &active;
             let lost = &group.voters & &gone;
-            let factor = topology.replication_factor_of(shard);
-            let size = group_size(factor, active.len(), kept.len(), lost.len());
+            let factor = topology.shard_replication_factor(shard);
+            let size = desired_voter_count(factor, active.len(), kept.len(), lost.len());
             let is_whole = group.voters.len() == size && group.running.is_none();
             if !is_whole || (!lost.is_empty() && kept != active) {
                 return Some(format!(
@@ -60,7 +60,7 @@ impl Cluster {
             }
             for (id, machine) in &self.machines {
                 let is_voter = machine.node_id().is_some_and(|node| group.voters.contains(&node));
-                if machine.group(shard).is_some() != is_voter {
+                if machine.raft_group(shard).is_some() != is_voter {
                     return Some(format!(
                         "machine {id} has a replica of shard {shard}, or has none"
                     ));
@@ -77,7 +77,7 @@ impl Cluster {
     }
 
     /// Returns all Raft groups in the newest topology known to any node.
-    pub fn groups(&self) -> Vec<ShardId> {
+    pub fn raft_groups(&self) -> Vec<ShardId> {
         self.map().groups().collect()
     }
 
@@ -91,7 +91,9 @@ impl Cluster {
     /// messages.
     pub fn status_report(&self) -> String {
         let groups = self.machines.values().flat_map(|machine| {
-            self.groups().into_iter().filter_map(|shard| Some((machine.id, machine.group(shard)?)))
+            self.raft_groups()
+                .into_iter()
+                .filter_map(|shard| Some((machine.id, machine.raft_group(shard)?)))
         });
         let leading = groups.filter(|(_, group)| group.is_leader());
         let answered =
@@ -103,8 +105,8 @@ impl Cluster {
     /// Waits until every shard has a leader that is ready to serve requests.
     pub async fn await_leaders(&self, within: Duration) -> Result<(), String> {
         let deadline = Instant::now() + within;
-        for shard in self.groups() {
-            while !self.machines.values().any(|machine| machine.leads_any(&[shard])) {
+        for shard in self.raft_groups() {
+            while !self.machines.values().any(|machine| machine.leads_any_shard(&[shard])) {
                 if Instant::now() > deadline {
                     return Err(format!("shard {shard} has no leader, without any fault"));
                 }
@@ -116,7 +118,7 @@ impl Cluster {
 
     /// Returns the time that a healthy cluster is allowed for electing leaders and becoming
     /// available again.
-    pub fn election_allowance(&self) -> Duration {
+    pub fn election_time_limit(&self) -> Duration {
         Duration::from_millis(self.environment.timing.election_max) * ELECTIONS
     }
 }

@@ -37,7 +37,7 @@ type Item = (u64, u64);
 
 /// The recorded history of all queues in a run. Clones share the same state.
 #[derive(Clone, Debug, Default)]
-pub struct Queues(Arc<Mutex<State>>);
+pub struct QueueHistories(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -69,7 +69,7 @@ fn decode(item: &[u8]) -> Option<Item> {
     Some((push.parse().ok()?, place.parse().ok()?))
 }
 
-impl Queues {
+impl QueueHistories {
     fn new_push(&self) -> u64 {
         let mut state = self.0.lock();
         state.newest += 1;
@@ -183,7 +183,7 @@ enum Action {
 }
 
 impl Action {
-    fn any(queues: &Queues, random: &mut Random) -> Action {
+    fn any(queues: &QueueHistories, random: &mut Random) -> Action {
         match random.below(10) {
             0..2 => Action::Push(queues.new_push()),
             2..5 => Action::Pop,

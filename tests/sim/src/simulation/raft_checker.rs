@@ -38,7 +38,7 @@ use aryavarth_replication::{EntryId, EntryIndex, NodeId, ShardId, Term};
 use aryavarth_topology::ShardCount;
 use parking_lot::{Mutex, MutexGuard};
 
-use self::replica::{ChosenEntry, LogView};
+use self::replica::{CommittedEntry, LogView};
 pub use self::seen::EntrySummary;
 use self::seen::hash_config;
 use self::shard::{ShardModel, index_to_usize};
@@ -101,7 +101,7 @@ impl RaftChecker {
     }
 
     /// Returns the number of terms in which a leader was elected, summed over all shards.
-    pub fn elected_term_count(&self) -> u64 {
+    pub fn election_count(&self) -> u64 {
         self.state().values().map(|shard| shard.leaders.len() as u64).sum()
     }
 
@@ -157,11 +157,11 @@ impl RaftChecker {
     pub fn on_purged(&self, node: NodeId, shard: ShardId, up_to: EntryId) {
         self.with(node, shard, |shard, reporter| {
             reporter.note(format_args!("purged {up_to}"));
-            let held = shard.replicas.entry(node).or_default().live.last();
+            let held = shard.replicas.entry(node).or_default().live.last_entry_id();
             if held.is_some_and(|last| last.index >= up_to.index) {
                 shard.commit(node, up_to.index.0, reporter);
             }
-            shard.rebase(node, up_to, reporter);
+            shard.set_log_base(node, up_to, reporter);
         });
     }
 
@@ -192,15 +192,15 @@ impl RaftChecker {
                         .violation(format_args!("a snapshot dropped the committed {}", seen.id));
                 }
             }
-            shard.rebase(node, base, reporter);
+            shard.set_log_base(node, base, reporter);
         });
     }
 
     /// Records that a split created a replica on `node`, and checks that all replicas of the new
     /// shard start with the same configuration.
-    pub fn created_by_split(&self, node: NodeId, shard: ShardId, bytes: &[u8]) {
+    pub fn on_replica_created_by_split(&self, node: NodeId, shard: ShardId, bytes: &[u8]) {
         self.with(node, shard, |shard, reporter| {
-            let first = ChosenEntry {
+            let first = CommittedEntry {
                 term: Term(0),
                 contents: hash_config(bytes).value(),
                 committed_in: None,
@@ -222,7 +222,7 @@ impl RaftChecker {
     }
 
     /// Records that `node` removed its replica of `shard`.
-    pub fn replica_removed(&self, node: NodeId, shard: ShardId) {
+    pub fn on_replica_removed(&self, node: NodeId, shard: ShardId) {
         self.with(node, shard, |shard, reporter| {
             reporter.note(format_args!("forgot"));
             // Discard the log, whose entries other replicas must hold by now, but keep the votes it

@@ -13,7 +13,7 @@ use super::machine::{MAX_SKEW, MachineId};
 use super::supervisor::Supervisor;
 
 #[derive(Clone, Copy, Debug)]
-pub enum Recovery {
+pub enum RecoveryAction {
     Start(MachineId),
     /// Crashes the machine and starts it again.
     Restart(MachineId),
@@ -27,41 +27,41 @@ pub enum Recovery {
     SetClock(MachineId),
 }
 
-impl Recovery {
+impl RecoveryAction {
     pub async fn apply(self, cluster: &mut Cluster, supervisor: &mut Supervisor) {
         cluster.trace.record(format_args!("recovery: {self:?}"));
         match self {
-            Recovery::Start(node) => supervisor.start(cluster, node).await,
-            Recovery::Restart(node) => {
+            RecoveryAction::Start(node) => supervisor.start(cluster, node).await,
+            RecoveryAction::Restart(node) => {
                 crash_randomly(cluster, node).await;
                 supervisor.start(cluster, node).await;
             }
-            Recovery::Thaw(node) => {
+            RecoveryAction::Thaw(node) => {
                 if let Some(machine) = cluster.machines.get(&node) {
                     machine.freeze(None);
                 }
             }
-            Recovery::Resume(node) => {
+            RecoveryAction::Resume(node) => {
                 if let Some(machine) = cluster.machines.get(&node) {
                     machine.resume();
                 }
             }
-            Recovery::HealNetwork => {
-                cluster.environment.faulty_network.set_cut_links(BTreeSet::new())
+            RecoveryAction::HealNetwork => {
+                cluster.environment.faulty_network.set_disconnected_links(BTreeSet::new())
             }
-            Recovery::FreeDisk(node) => {
+            RecoveryAction::FreeDisk(node) => {
                 if let Some(machine) = cluster.machines.get(&node) {
                     machine.disk().set_capacity(u64::MAX);
                 }
             }
-            Recovery::SetClock(node) => {
+            RecoveryAction::SetClock(node) => {
                 cluster.wrong_clocks.remove(&node);
                 if let Some(machine) = cluster.machines.get(&node) {
                     let skew = cluster.random.below(MAX_SKEW);
                     machine.disk().set_wall_clock(UnixMillis(cluster.today.0 + skew));
                 }
             }
-            Recovery::RestoreDiskSpeed(node) => {
+            RecoveryAction::RestoreDiskSpeed(node) => {
                 if let Some(machine) = cluster.machines.get_mut(&node) {
                     machine.set_disk_latency(LatencyRanges { sync: 1..=4, work: 0..=5 });
                     machine.set_apply_latency(Duration::ZERO);

@@ -42,7 +42,7 @@ impl ClusterSimulation {
     pub(super) async fn check_repair(&mut self) -> Result<(), String> {
         let shard = *self.cluster.random.pick(&self.cluster.shards);
         let carrier = self.cluster.owning_shard(shard);
-        let replicas = self.cluster.machines.values().filter(|it| it.group(carrier).is_some());
+        let replicas = self.cluster.machines.values().filter(|it| it.raft_group(carrier).is_some());
         let replicas: Vec<MachineId> = replicas.map(|it| it.id).collect();
         if replicas.len() < 3 || self.cluster.environment.settings.scrub_period == 0 {
             return Ok(());
@@ -87,7 +87,7 @@ impl ClusterSimulation {
         let delay = self.cluster.random.millis(0..=3_000);
         self.run_for(delay).await?;
         let cluster = &mut self.cluster;
-        let victims = cluster.random.choose(2, replicas);
+        let victims = cluster.random.choose_multiple(2, replicas);
         match cluster.random.below(4) {
             0 => cluster.machines[&victims[0]].set_apply_latency(EFFECT_TIME),
             1 => {
@@ -137,7 +137,7 @@ fn corrupt_replicas(cluster: &mut Cluster, replicas: &[MachineId]) -> Result<(),
 fn is_repaired(cluster: &Cluster, id: MachineId, shard: ShardId) -> bool {
     let machine = &cluster.machines[&id];
     let records = machine
-        .records(cluster.clocks.latest_possible_time())
+        .unexpired_records(cluster.clocks.latest_possible_time())
         .ok()
         .and_then(|mut it| it.remove(&shard));
     records.is_some_and(|records| {

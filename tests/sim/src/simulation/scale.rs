@@ -14,7 +14,7 @@ use tokio::time::Instant;
 use super::cluster::Cluster;
 use super::final_checks::check_replicas_agree;
 use super::machine::{Environment, MachineId, Settings};
-use super::trace::Events;
+use super::trace::TraceMode;
 use super::world::ClusterSimulation;
 
 const ZONES: u64 = 3;
@@ -48,7 +48,7 @@ impl fmt::Display for PhaseStats {
 }
 
 impl ClusterSimulation {
-    pub fn for_large_cluster(seed: u64, events: Events) -> ClusterSimulation {
+    pub fn for_large_cluster(seed: u64, events: TraceMode) -> ClusterSimulation {
         let mut world = ClusterSimulation::new(seed, events);
         let cluster = &mut world.cluster;
         let lost_after = LOST_AFTER.as_millis() as u64;
@@ -107,7 +107,7 @@ impl ClusterSimulation {
             cluster.members.remove(&id);
             cluster.machines.remove(&id);
         }
-        cluster.await_leaders(cluster.election_allowance()).await?;
+        cluster.await_leaders(cluster.election_time_limit()).await?;
         self.await_rest(begun).await
     }
 
@@ -139,7 +139,7 @@ impl ClusterSimulation {
             self.cluster.advance_clocks(INTERVAL);
             self.supervisor.supervise(&mut self.cluster).await;
             let epoch = self.cluster.directory.newest_topology().map(|topology| topology.epoch());
-            let now = Some((epoch, self.cluster.environment.raft_checker.elected_term_count()));
+            let now = Some((epoch, self.cluster.environment.raft_checker.election_count()));
             if now != last {
                 (last, since) = (now, Instant::now());
             } else if since.elapsed() >= REST
@@ -169,11 +169,11 @@ fn stats_if_converged(cluster: &Cluster, took: Duration) -> Option<PhaseStats> {
     let mut held = BTreeMap::new();
     let mut led = BTreeMap::new();
     for (shard, group) in topology.groups() {
-        let width = map.range_count(shard);
+        let width = map.slot_range_count(shard);
         if group.voters != wanted[&shard] {
             return None;
         }
-        let leader = cluster.machines.values().find(|machine| machine.leads_any(&[shard]))?;
+        let leader = cluster.machines.values().find(|machine| machine.leads_any_shard(&[shard]))?;
         *led.entry(leader.node_id()?).or_default() += width;
         group.voters.iter().for_each(|node| *held.entry(*node).or_default() += width);
     }

@@ -27,7 +27,7 @@ use super::clients::RunningNode;
 use super::disk_corruption::{find_in_segments, tamper_with_values};
 use super::machine::{Environment, Machine, MachineId, Process, Settings, address};
 use super::network_faults::LinkFaults;
-use super::trace::Events;
+use super::trace::TraceMode;
 
 /// The machine whose node bootstraps the cluster.
 const FIRST: MachineId = MachineId(1);
@@ -39,7 +39,7 @@ const TICK: Duration = Duration::from_millis(20);
 
 /// The reason why a connection to a node produced no reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NoReply {
+pub enum NoReplyReason {
     /// The node has closed the connection.
     Closed,
     /// The node sent nothing before the timeout.
@@ -77,8 +77,8 @@ impl Clocks {
     async fn run(self) {
         loop {
             tokio::time::sleep(TICK).await;
-            self.right.advance(TICK);
-            self.machines().values().for_each(|disk| disk.advance(TICK));
+            self.right.advance_clocks(TICK);
+            self.machines().values().for_each(|disk| disk.advance_clocks(TICK));
         }
     }
 }
@@ -105,7 +105,8 @@ impl ScriptedCluster {
         let entered = runtime.enter();
         let mut random = Random::new(0);
         let settings = Settings { routing: plan.routing, ..Settings::without_background_work() };
-        let environment = Environment::new(Events::Hashed, random.fork(), plan.sharding, settings);
+        let environment =
+            Environment::new(TraceMode::Hashed, random.fork(), plan.sharding, settings);
         drop(entered);
         let clocks = Clocks { right: SimDisk::new(), machines: Arc::default() };
         runtime.spawn(clocks.clone().run());
@@ -216,10 +217,10 @@ impl ScriptedCluster {
 
     /// Replaces the disk of a stopped machine with an earlier image. This disables the Raft safety
     /// checks, because the node forgets votes and log entries.
-    pub fn roll_back(&mut self, machine: MachineId, image: SimDisk) {
+    pub fn restore_disk_image(&mut self, machine: MachineId, image: SimDisk) {
         self.environment.raft_checker.disable();
         if let Some(machine) = self.machines.get_mut(&machine) {
-            machine.roll_back(image);
+            machine.restore_disk_image(image);
         }
     }
 
@@ -239,7 +240,12 @@ impl ScriptedCluster {
 
     /// Calls `harm` with the file and offset of each occurrence of `bytes` in the machine's log,
     /// and returns the number of occurrences.
-    pub fn corrupt(&self, machine: MachineId, bytes: &[u8], harm: impl Fn(&Path, u64)) -> usize {
+    pub fn corrupt_matching_bytes(
+        &self,
+        machine: MachineId,
+        bytes: &[u8],
+        harm: impl Fn(&Path, u64),
+    ) -> usize {
         let Some(disk) = self.disk(machine) else { return 0 };
         let places = find_in_segments(disk, bytes);
         places.iter().for_each(|(path, offset)| harm(path, *offset));
@@ -321,7 +327,7 @@ impl ScriptedCluster {
         let all = || self.machines.keys().copied();
         let pairs = all().flat_map(|from| all().map(move |to| (from, to)));
         let cut = pairs.filter(|(from, to)| apart(from, to)).collect();
-        self.environment.faulty_network.set_cut_links(cut);
+        self.environment.faulty_network.set_disconnected_links(cut);
     }
 
     /// Returns the current simulated time.
@@ -333,7 +339,7 @@ impl ScriptedCluster {
     /// Runs the simulation for `span` and asserts that no guarantee was violated.
     pub fn wait(&self, span: Duration) {
         self.runtime.block_on(async { tokio::time::sleep(span).await });
-        assert_eq!(self.violation(), None);
+        assert_eq!(self.first_violation(), None);
     }
 
     /// Opens a client connection to a node, or returns `None` if the node is not running.
@@ -346,11 +352,11 @@ impl ScriptedCluster {
     ///
     /// # Errors
     /// Fails if the connection is closed or nothing arrives before the timeout.
-    pub fn receive(&self, from: &SimulatedClientSocket) -> Result<Vec<u8>, NoReply> {
+    pub fn receive(&self, from: &SimulatedClientSocket) -> Result<Vec<u8>, NoReplyReason> {
         match self.runtime.block_on(async { timeout(REPLY_TIMEOUT, from.receive()).await }) {
             Ok(Some(bytes)) => Ok(bytes),
-            Ok(None) => Err(NoReply::Closed),
-            Err(_) => Err(NoReply::Silence),
+            Ok(None) => Err(NoReplyReason::Closed),
+            Err(_) => Err(NoReplyReason::Silence),
         }
     }
 
@@ -358,7 +364,7 @@ impl ScriptedCluster {
     ///
     /// # Errors
     /// Fails if the node is not running, rejects the request or does not reply in time.
-    pub fn request(&self, of: MachineId, request: AdminRequest) -> Result<(), String> {
+    pub fn send_admin_request(&self, of: MachineId, request: AdminRequest) -> Result<(), String> {
         let RunningNode { host, server } = self.process(of)?.running.clone();
         self.runtime.block_on(async {
             let asked = host.spawn(async move { server.request(request).await });
@@ -402,7 +408,7 @@ impl ScriptedCluster {
         let nodes = topology.nodes().map(|node| format!("node {} {:?}\n", node.id, node.state));
         let shards = topology.groups().map(|(shard, group)| {
             let on: Vec<_> = group.voters.iter().map(ToString::to_string).collect();
-            let leads = |machine: &&Machine| machine.leads_any(&[shard]);
+            let leads = |machine: &&Machine| machine.leads_any_shard(&[shard]);
             let leader = self.machines.values().find(leads).and_then(Machine::node_id);
             let leader = leader.map(|node| node.to_string());
             let leader = leader.unwrap_or_else(|| "nobody".to_owned());
@@ -422,7 +428,7 @@ impl ScriptedCluster {
     }
 
     /// Returns the first violated guarantee or task panic, if there has been one.
-    pub fn violation(&self) -> Option<String> {
+    pub fn first_violation(&self) -> Option<String> {
         if let Some(panic) = super::TASK_PANIC.take() {
             let _entered = self.runtime.enter();
             self.environment.trace.record_violation(format_args!("a task {panic}"));
@@ -456,7 +462,7 @@ impl ScriptedCluster {
 impl Drop for ScriptedCluster {
     fn drop(&mut self) {
         if !std::thread::panicking() {
-            assert_eq!(self.violation(), None);
+            assert_eq!(self.first_violation(), None);
             self.machines.keys().for_each(|machine| self.assert_no_unexpected_exit(*machine));
         }
     }

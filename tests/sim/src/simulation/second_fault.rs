@@ -12,7 +12,7 @@ use super::cluster::{Cluster, PLACEMENT_TIMEOUT};
 use super::copy_checker::GRACE;
 use super::machine::MachineId;
 use super::nemesis::{SLOW_DISK, throttle_links};
-use super::recovery::{Recovery, crash_randomly};
+use super::recovery::{RecoveryAction, crash_randomly};
 use super::world::ClusterSimulation;
 
 /// Time allowed for copying a shard to a new node.
@@ -27,7 +27,9 @@ impl ClusterSimulation {
             .await_resolved(&mut self.cluster, PLACEMENT_TIMEOUT, Cluster::placement_mismatch)
             .await?;
         let members: Vec<MachineId> = self.cluster.members.iter().copied().collect();
-        let [leaving, failing] = self.cluster.random.choose(2, &members)[..] else { return Ok(()) };
+        let [leaving, failing] = self.cluster.random.choose_multiple(2, &members)[..] else {
+            return Ok(());
+        };
         if self.cluster.random.chance(500) {
             crash_randomly(&mut self.cluster, failing).await;
             self.continue_for(GRACE).await?;
@@ -48,7 +50,7 @@ impl ClusterSimulation {
         let Some((&new, machine)) = cluster.machines.iter_mut().next_back() else { return };
         if cluster.random.chance(500) {
             machine.set_disk_latency(SLOW_DISK);
-            supervisor.schedule_recovery(PLACEMENT_TIMEOUT, Recovery::RestoreDiskSpeed(new));
+            supervisor.schedule_recovery(PLACEMENT_TIMEOUT, RecoveryAction::RestoreDiskSpeed(new));
         } else {
             throttle_links(cluster, new);
         }
@@ -58,7 +60,7 @@ impl ClusterSimulation {
         let end = Instant::now() + span;
         while Instant::now() < end {
             self.tick().await;
-            self.cluster.check()?;
+            self.cluster.check_invariants()?;
         }
         Ok(())
     }

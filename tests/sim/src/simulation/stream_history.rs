@@ -20,7 +20,7 @@ pub type StreamEntry = (StreamId, u64);
 
 /// The stream histories of all shards. Clones share the same state.
 #[derive(Clone, Debug, Default)]
-pub struct Streams(Arc<Mutex<State>>);
+pub struct StreamHistories(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
@@ -29,7 +29,7 @@ struct State {
     streams: BTreeMap<ShardId, StreamHistory>,
 }
 
-impl Streams {
+impl StreamHistories {
     /// Returns a unique payload number for a new entry.
     pub fn next_payload_number(&self) -> u64 {
         let mut state = self.0.lock();
@@ -168,7 +168,7 @@ impl StreamHistory {
     }
 
     /// Records an `XACK` whose reply never arrived.
-    pub fn acknowledge_unanswered(&mut self, id: StreamId) {
+    pub fn record_unanswered_ack(&mut self, id: StreamId) {
         self.acknowledgments.entry(id).or_default().has_unanswered = true;
     }
 
@@ -266,7 +266,7 @@ mod tests {
         stream.end_trim(TWO.0, 50);
         stream.check_final_state(2, &[TWO, THREE], &ids(&[TWO])).unwrap();
         // An `XACK` whose reply was lost may have acknowledged the second entry.
-        stream.acknowledge_unanswered(TWO.0);
+        stream.record_unanswered_ack(TWO.0);
         stream.acknowledge(TWO.0, false, 60).unwrap();
         stream.check_final_state(2, &[TWO, THREE], &ids(&[])).unwrap();
     }

@@ -10,12 +10,12 @@ use aryavarth_testkit::Reply;
 use aryavarth_topology::ShardCount;
 
 use super::client_protocol::{
-    Command, RequestFailure, classify_error, command, hash_tag_for_shard, in_one_transaction,
+    Command, RequestFailure, classify_error, command, hash_tag_for_shard, wrap_in_transaction,
 };
 use super::clients::{ATTEMPTS, Client};
 use super::judge::FinalCheckClient;
 use super::machine::MachineId;
-use super::stream_history::{StreamEntry, StreamHistory, StreamId, Streams};
+use super::stream_history::{StreamEntry, StreamHistories, StreamHistory, StreamId};
 
 /// Length of the padding in each entry, in bytes. Seven entries are enough to make the stream a
 /// large collection.
@@ -98,7 +98,7 @@ impl Action {
             Action::Claim(id) => command(&[b"XCLAIM", key, b"g", &consumer, b"0", &encode_id(id)]),
             Action::ClaimAll => command(&[b"XAUTOCLAIM", key, b"g", &consumer, b"0", b"0"]),
             Action::Trim(id) => command(&[b"XTRIM", key, b"MINID", b"=", &encode_id(id)]),
-            Action::Look => return in_one_transaction(look(key)),
+            Action::Look => return wrap_in_transaction(look(key)),
         };
         vec![words]
     }
@@ -258,8 +258,7 @@ impl Client {
                 Err(RequestFailure::NotNow) => hint = None,
                 Err(RequestFailure::Unknown) => {
                     if let Action::Acknowledge(id) = action {
-                        self.streams
-                            .with_history(shard, |stream| stream.acknowledge_unanswered(id));
+                        self.streams.with_history(shard, |stream| stream.record_unanswered_ack(id));
                     }
                     return None;
                 }
@@ -281,7 +280,7 @@ impl Client {
     }
 }
 
-impl Streams {
+impl StreamHistories {
     /// Checks the final state of a shard's stream against the recorded history.
     pub async fn check_final_state(
         &self,

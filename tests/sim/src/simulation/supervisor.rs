@@ -21,8 +21,8 @@ use tokio::time::Instant;
 
 use super::cluster::{Cluster, TICK, TIMEOUT};
 use super::machine::{Machine, MachineId, address};
-use super::operator::is_only_placeholder;
-use super::recovery::Recovery;
+use super::operator::is_awaiting_replacement;
+use super::recovery::RecoveryAction;
 
 /// How long a joining machine waits to be admitted through one member before trying another.
 const JOIN_RETRY_INTERVAL: Duration = Duration::from_secs(3);
@@ -35,7 +35,7 @@ pub struct Supervisor {
     is_founded: bool,
     /// The time at which each joining machine started waiting for admission.
     joining: BTreeMap<MachineId, Instant>,
-    recoveries: Vec<(Instant, Recovery)>,
+    recoveries: Vec<(Instant, RecoveryAction)>,
 }
 
 impl Supervisor {
@@ -95,7 +95,7 @@ impl Supervisor {
             tokio::time::sleep(TICK).await;
             cluster.advance_clocks(TICK);
             self.supervise(cluster).await;
-            cluster.check()?;
+            cluster.check_invariants()?;
         }
         Ok(())
     }
@@ -153,7 +153,7 @@ impl Supervisor {
         }
     }
 
-    pub fn schedule_recovery(&mut self, span: Duration, recovery: Recovery) {
+    pub fn schedule_recovery(&mut self, span: Duration, recovery: RecoveryAction) {
         self.recoveries.push((Instant::now() + span, recovery));
     }
 
@@ -190,7 +190,7 @@ impl Supervisor {
         // A corrupt machine that rejoined under a new node ID counts as intact once the placement
         // has converged.
         let locations = &cluster.environment.node_locations;
-        let is_same = |id: &MachineId, node: &NodeId| locations.newest_node_on(*id) == Some(*node);
+        let is_same = |id: &MachineId, node: &NodeId| locations.latest_node_id(*id) == Some(*node);
         if cluster.corrupt.iter().any(|(id, node)| !is_same(id, node))
             && cluster.placement_mismatch().is_none()
         {
@@ -208,7 +208,7 @@ impl Supervisor {
 
     fn start_soon(&mut self, cluster: &mut Cluster, id: MachineId) {
         let off = cluster.random.millis(10..=RESTART_DELAY);
-        self.schedule_recovery(off, Recovery::Start(id));
+        self.schedule_recovery(off, RecoveryAction::Start(id));
     }
 
     async fn handle_exit(&mut self, cluster: &mut Cluster, id: MachineId, why: &NodeError) {
@@ -221,7 +221,7 @@ impl Supervisor {
         }
         let text = why.to_string();
         let was_lost = text.contains("was removed from the cluster");
-        if cluster.declares_nodes_lost() && was_lost {
+        if cluster.is_node_loss_detection_enabled() && was_lost {
             let may_join = text.contains("empty the directory")
                 || text.contains("with a new directory") && awaits_a_node(cluster);
             match may_join && is_dispensable(cluster, id) {
@@ -241,7 +241,7 @@ impl Supervisor {
     async fn wipe_and_join(&mut self, cluster: &mut Cluster, id: MachineId) {
         let Some(machine) = cluster.machines.get_mut(&id) else { return };
         cluster.trace.record(format_args!("m{id} is emptied"));
-        machine.wipe();
+        machine.wipe_disk();
         self.joining.insert(id, Instant::now());
         self.start(cluster, id).await;
     }
@@ -264,16 +264,18 @@ impl Supervisor {
     /// Wipes the machines of removed nodes and adds them back as new nodes, if their Raft groups
     /// have no other node to replace them with.
     async fn recycle_removed_nodes(&mut self, cluster: &mut Cluster) {
-        if !cluster.declares_nodes_lost() {
+        if !cluster.is_node_loss_detection_enabled() {
             return;
         }
         let Some(topology) = cluster.directory.newest_topology() else { return };
-        for node in topology.nodes_in(NodeState::Gone) {
-            let Some(id) = cluster.environment.node_locations.machine_of(node) else { continue };
+        for node in topology.nodes_in_state(NodeState::Gone) {
+            let Some(id) = cluster.environment.node_locations.machine_for_node(node) else {
+                continue;
+            };
             let is_here = cluster.machines.get(&id).is_some_and(|it| it.node_id() == Some(node));
             if is_here
                 && cluster.members.contains(&id)
-                && is_only_placeholder(&topology, node)
+                && is_awaiting_replacement(&topology, node)
                 && has_quorum_without(cluster, &topology, node)
             {
                 cluster.crash(id, CrashPlan::LoseUnsynced).await;
@@ -286,7 +288,7 @@ impl Supervisor {
 /// Returns whether the shards cannot reach their replication factor until another node joins.
 fn awaits_a_node(cluster: &Cluster) -> bool {
     let lacks_nodes = |topology: &Topology| {
-        topology.nodes_in(NodeState::Active).len() < usize::from(cluster.factor.get())
+        topology.nodes_in_state(NodeState::Active).len() < usize::from(cluster.factor.get())
             && topology.groups().all(|(_, group)| group.running.is_none())
     };
     cluster.corrupt.is_empty()
@@ -298,7 +300,7 @@ fn is_dispensable(cluster: &Cluster, id: MachineId) -> bool {
     let known = cluster
         .directory
         .newest_topology()
-        .zip(cluster.environment.node_locations.newest_node_on(id));
+        .zip(cluster.environment.node_locations.latest_node_id(id));
     known.is_some_and(|(topology, node)| has_quorum_without(cluster, &topology, node))
 }
 
@@ -310,6 +312,6 @@ fn has_quorum_without(cluster: &Cluster, topology: &Topology, node: NodeId) -> b
     let stays = |voter: &&NodeId| {
         **voter != node && cluster.machines.values().any(|machine| is_there(machine, **voter))
     };
-    let mut groups = topology.groups_of(node).filter_map(|shard| topology.replicas(shard));
+    let mut groups = topology.groups_on_node(node).filter_map(|shard| topology.replicas(shard));
     groups.all(|group| 2 * group.voters.iter().filter(stays).count() > group.voters.len())
 }

@@ -7,7 +7,7 @@ use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Events {
+pub enum TraceMode {
     /// Events are only added to the trace hash.
     #[default]
     Hashed,
@@ -21,24 +21,24 @@ pub struct Trace(Arc<Mutex<State>>);
 
 #[derive(Debug)]
 struct State {
-    events: Events,
+    events: TraceMode,
     begun: Instant,
     count: u64,
-    hash: Fnv,
+    hash: FnvHasher,
     violation: Option<String>,
 }
 
 /// An FNV-1a hasher, chosen because it is simple and gives the same result on every platform.
 #[derive(Clone, Copy, Debug)]
-pub struct Fnv(u64);
+pub struct FnvHasher(u64);
 
-impl Default for Fnv {
-    fn default() -> Fnv {
-        Fnv(0xcbf2_9ce4_8422_2325)
+impl Default for FnvHasher {
+    fn default() -> FnvHasher {
+        FnvHasher(0xcbf2_9ce4_8422_2325)
     }
 }
 
-impl Fnv {
+impl FnvHasher {
     /// Feeds `bytes` into the hash.
     pub fn add(&mut self, bytes: &[u8]) {
         for byte in bytes {
@@ -52,7 +52,7 @@ impl Fnv {
     }
 }
 
-impl fmt::Write for Fnv {
+impl fmt::Write for FnvHasher {
     fn write_str(&mut self, text: &str) -> fmt::Result {
         self.add(text.as_bytes());
         Ok(())
@@ -61,9 +61,9 @@ impl fmt::Write for Fnv {
 
 impl Trace {
     /// Creates an empty trace whose timestamps are relative to the current time.
-    pub fn new(events: Events) -> Trace {
+    pub fn new(events: TraceMode) -> Trace {
         let begun = Instant::now();
-        let hash = Fnv::default();
+        let hash = FnvHasher::default();
         Trace(Arc::new(Mutex::new(State { events, begun, count: 0, hash, violation: None })))
     }
 
@@ -83,7 +83,7 @@ impl Trace {
         let at = state.begun.elapsed().as_micros();
         // Hashing cannot fail.
         let _ = fmt::write(&mut state.hash, format_args!("{at} {event}\n"));
-        if state.events == Events::Printed {
+        if state.events == TraceMode::Printed {
             eprintln!("{:>12.6} {event}", at as f64 / 1e6);
         }
     }

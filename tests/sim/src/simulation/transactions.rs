@@ -25,7 +25,7 @@ use tokio::time::{sleep, timeout};
 
 use super::client_protocol::{
     Command, Connection, RequestFailure, classify_error, command, hash_tag_for_shard,
-    in_one_transaction,
+    wrap_in_transaction,
 };
 use super::clients::{ATTEMPTS, Client, TIMEOUT};
 use super::judge::FinalCheckClient;
@@ -60,7 +60,7 @@ enum Form {
 
 /// The history of all transactions in a run. Clones share the same state.
 #[derive(Clone)]
-pub struct Transactions {
+pub struct TransactionHistory {
     seed: u64,
     state: Arc<Mutex<State>>,
 }
@@ -72,14 +72,14 @@ struct State {
     newest_value: u64,
 }
 
-impl Transactions {
-    pub fn new(seed: u64) -> Transactions {
-        Transactions { seed, state: Arc::default() }
+impl TransactionHistory {
+    pub fn new(seed: u64) -> TransactionHistory {
+        TransactionHistory { seed, state: Arc::default() }
     }
 
     /// Returns a random generator for each transaction client of this seed. The generators are
     /// independent of the run's other random choices.
-    pub fn generators(&self) -> Vec<Random> {
+    pub fn client_rngs(&self) -> Vec<Random> {
         let mut random = Random::new(!self.seed ^ 0xE11E);
         let clients = if matches!(self.seed % 5, 1 | 3) { CLIENTS } else { 0 };
         (0..clients).map(|_| random.fork()).collect()
@@ -190,7 +190,7 @@ async fn send(
     }
     let commands = match form {
         Form::Script => vec![script(steps)],
-        _ => in_one_transaction(steps[replies.len()..].iter().map(words).collect()),
+        _ => wrap_in_transaction(steps[replies.len()..].iter().map(words).collect()),
     };
     // `Request::Remove` stands for any write here: without a reply, its outcome is unknown.
     match connection.send_pipeline(Request::Remove, &commands).await? {

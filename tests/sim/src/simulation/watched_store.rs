@@ -10,15 +10,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use aryavarth::disk::sim::SimDisk;
-use aryavarth::{DiskFullness, Error, Result, Room, SpaceClaim, WriteBatch};
+use aryavarth::{AvailableSpace, DiskFullness, Error, Result, SpaceClaim, WriteBatch};
 use aryavarth_replication::entry_log::{
     EntryIndex, EntryLog, LoggedEntry, NewEntry, ReplicatedState, Term,
 };
-use aryavarth_replication::store::{NodeStore, ShardData, ShardInstall, SnapshotChunks};
+use aryavarth_replication::store::{NodeStore, ShardData, SnapshotChunks, SnapshotInstaller};
 use aryavarth_replication::{EngineStore, EntryId, NodeId, ShardId};
 use aryavarth_server::simulation;
 
-use super::copy_checker::CopyChecker;
+use super::copy_checker::ReplicaCountChecker;
 use super::machine::{MachineId, NodeLocations};
 use super::raft_checker::{Durability, EntrySummary, RaftChecker, RecoveredLog};
 
@@ -29,7 +29,7 @@ pub struct LogReporter {
     pub node: NodeId,
     /// The Raft safety checker that receives the reports.
     pub raft_checker: RaftChecker,
-    pub copy_checker: CopyChecker,
+    pub copy_checker: ReplicaCountChecker,
     /// Cleared when the node is killed, after which nothing more is reported.
     pub alive: Arc<AtomicBool>,
 }
@@ -46,12 +46,12 @@ impl LogReporter {
 const READ_BATCH_BYTES: u64 = 1 << 20;
 
 /// Creates a [`LogReporter`] once a machine's process has been assigned its node ID.
-pub struct LogWatcher {
+pub struct LogReporterFactory {
     /// The simulated disk that the process runs on.
     pub disk: SimDisk,
     /// The Raft safety checker that receives the reports.
     pub raft_checker: RaftChecker,
-    pub copy_checker: CopyChecker,
+    pub copy_checker: ReplicaCountChecker,
     /// Cleared when the process is killed.
     pub alive: Arc<AtomicBool>,
     /// The machine that the process runs on.
@@ -60,13 +60,13 @@ pub struct LogWatcher {
     pub node_locations: NodeLocations,
 }
 
-impl fmt::Debug for LogWatcher {
+impl fmt::Debug for LogReporterFactory {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Watcher").field("machine", &self.machine).finish_non_exhaustive()
     }
 }
 
-impl simulation::StoreObserver for LogWatcher {
+impl simulation::StoreObserver for LogReporterFactory {
     fn watch(
         &self,
         node: NodeId,
@@ -79,20 +79,20 @@ impl simulation::StoreObserver for LogWatcher {
         self.copy_checker.on_node_started(node);
         let watch =
             LogReporter { node, raft_checker, copy_checker: self.copy_checker.clone(), alive };
-        Ok(Arc::new(WatchedStore { store: store.clone(), watch }))
+        Ok(Arc::new(InstrumentedStore { store: store.clone(), watch }))
     }
 }
 
-impl LogWatcher {
+impl LogReporterFactory {
     /// Reports the logs recovered from `store` to the Raft checker.
     fn report(&self, node: NodeId, store: &EngineStore) -> std::result::Result<(), String> {
-        let is_synced = self.disk.unsynced_writes() == 0;
+        let is_synced = self.disk.unsynced_write_count() == 0;
         let durability = if is_synced { Durability::OnDisk } else { Durability::InMemory };
         for shard in store.shards() {
             let log = store.log(shard).map_err(|error| error.to_string())?;
             let state = log.state();
             if let Some(config) = initial_split_config(&state) {
-                self.raft_checker.created_by_split(node, shard, config);
+                self.raft_checker.on_replica_created_by_split(node, shard, config);
             }
             let mut entries = Vec::new();
             let mut next = state.purged.map_or(0, |purged| purged.index.0 + 1);
@@ -129,19 +129,20 @@ fn initial_split_config(state: &ReplicatedState) -> Option<&[u8]> {
 }
 
 #[derive(Clone)]
-pub struct WatchedStore {
+pub struct InstrumentedStore {
     /// The underlying engine store, to which all calls are forwarded.
     pub store: EngineStore,
     /// Reports the store's events to the checkers.
     pub watch: LogReporter,
 }
 
-impl NodeStore for WatchedStore {
+impl NodeStore for InstrumentedStore {
     fn log(&self, shard: ShardId) -> Result<Arc<dyn EntryLog>> {
         let log = self.store.log(shard)?;
         if let Some(config) = initial_split_config(&log.state()) {
-            self.watch
-                .report(|raft_checker, node| raft_checker.created_by_split(node, shard, config));
+            self.watch.report(|raft_checker, node| {
+                raft_checker.on_replica_created_by_split(node, shard, config)
+            });
         }
         Ok(Arc::new(WatchedLog { log, shard, watch: self.watch.clone() }))
     }
@@ -158,7 +159,7 @@ impl NodeStore for WatchedStore {
         self.store.fullness()
     }
 
-    fn room(&self) -> Room {
+    fn room(&self) -> AvailableSpace {
         self.store.room()
     }
 
@@ -181,7 +182,7 @@ impl NodeStore for WatchedStore {
     }
 }
 
-impl ShardData for WatchedStore {
+impl ShardData for InstrumentedStore {
     fn split_off(&self, shard: ShardId) -> Result<BTreeSet<ShardId>> {
         self.store.split_off(shard)
     }
@@ -190,19 +191,19 @@ impl ShardData for WatchedStore {
         self.store.export(shard)
     }
 
-    fn begin_install(&self, shard: ShardId) -> Result<Box<dyn ShardInstall>> {
+    fn begin_install(&self, shard: ShardId) -> Result<Box<dyn SnapshotInstaller>> {
         let install = self.store.begin_install(shard)?;
         Ok(Box::new(WatchedInstall { install, shard, watch: self.watch.clone() }))
     }
 }
 
 struct WatchedInstall {
-    install: Box<dyn ShardInstall>,
+    install: Box<dyn SnapshotInstaller>,
     shard: ShardId,
     watch: LogReporter,
 }
 
-impl ShardInstall for WatchedInstall {
+impl SnapshotInstaller for WatchedInstall {
     fn resume(&mut self, snapshot: u64) -> Result<u64> {
         self.install.resume(snapshot)
     }
@@ -327,7 +328,7 @@ impl EntryLog for WatchedLog {
             self.watch
                 .report(|_, node| self.watch.copy_checker.on_replica_deleted(node, self.shard));
         }
-        self.watch.report(|raft_checker, node| raft_checker.replica_removed(node, self.shard));
+        self.watch.report(|raft_checker, node| raft_checker.on_replica_removed(node, self.shard));
         Ok(())
     }
 

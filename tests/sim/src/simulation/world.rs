@@ -13,15 +13,15 @@ use super::background_work::BackgroundWork;
 use super::clients::{Client, Workload, WorkloadValueType};
 use super::cluster::{Cluster, TICK, TIMEOUT};
 use super::collections::{self, Collections};
-use super::disk_corruption::{await_repaired, replace_corrupt};
+use super::disk_corruption::{await_repaired, replace_corrupt_machines};
 use super::history::History;
 use super::machine::{Machine, MachineId};
 use super::nemesis::Nemesis;
 use super::network_faults::NetworkQuality;
 use super::operator::Operator;
 use super::supervisor::Supervisor;
-use super::trace::Events;
-use super::transactions::Transactions;
+use super::trace::TraceMode;
+use super::transactions::TransactionHistory;
 
 /// The complete state of a simulation run: a cluster with its clients, supervisor and operator.
 pub struct ClusterSimulation {
@@ -31,7 +31,7 @@ pub struct ClusterSimulation {
     pub(super) history: History,
     pub(super) background_work: BackgroundWork,
     pub(super) collections: Collections,
-    pub(super) transactions: Transactions,
+    pub(super) transactions: TransactionHistory,
     /// Whether the run ends with a failover test in which followers are slow.
     checks_failover: bool,
     /// Whether the run ends with a long node outage during a replacement.
@@ -44,7 +44,7 @@ pub struct ClusterSimulation {
 }
 
 impl ClusterSimulation {
-    pub fn new(seed: u64, events: Events) -> ClusterSimulation {
+    pub fn new(seed: u64, events: TraceMode) -> ClusterSimulation {
         let cluster = Cluster::new(seed, events);
         ClusterSimulation {
             operator: Operator::new(&cluster),
@@ -53,7 +53,7 @@ impl ClusterSimulation {
             history: History::default(),
             background_work: BackgroundWork::new(seed),
             collections: Collections::new(seed),
-            transactions: Transactions::new(seed),
+            transactions: TransactionHistory::new(seed),
             checks_failover: seed % 4 == 3,
             has_second_fault: seed % 8 == 2,
             checks_repair: seed % 4 == 1,
@@ -79,7 +79,7 @@ impl ClusterSimulation {
             // Start injecting faults while shards are still splitting, but only once every shard is
             // fully replicated.
             self.supervisor
-                .await_resolved(&mut self.cluster, TIMEOUT, Cluster::find_under_replicated)
+                .await_resolved(&mut self.cluster, TIMEOUT, Cluster::find_under_replicated_group)
                 .await?;
         }
         self.inject_faults().await?;
@@ -87,7 +87,7 @@ impl ClusterSimulation {
         let ClusterSimulation { cluster, supervisor, operator, .. } = self;
         match cluster.replaces_corrupt_nodes() {
             true => await_repaired(cluster, supervisor).await?,
-            false => replace_corrupt(cluster, supervisor, operator).await?,
+            false => replace_corrupt_machines(cluster, supervisor, operator).await?,
         }
         if self.checks_failover {
             self.check_failover().await?;
@@ -144,7 +144,7 @@ impl ClusterSimulation {
                 sent.push(tokio::spawn(client(number, &habits, random.fork()).run()));
             }
         }
-        for (number, random) in (sent.len() as u64..).zip(self.transactions.generators()) {
+        for (number, random) in (sent.len() as u64..).zip(self.transactions.client_rngs()) {
             sent.push(tokio::spawn(self.transactions.clone().run(client(number, &habits, random))));
         }
         sent
@@ -159,7 +159,7 @@ impl ClusterSimulation {
             nemesis
                 .inject_if_due(&mut self.cluster, &mut self.supervisor, &mut self.operator)
                 .await;
-            self.cluster.check()?;
+            self.cluster.check_invariants()?;
         }
         Ok(())
     }
@@ -179,13 +179,15 @@ impl ClusterSimulation {
         let ClusterSimulation { cluster, supervisor, .. } = self;
         cluster.trace.record(format_args!("healing"));
         cluster.environment.faulty_network.set_quality(NetworkQuality::healthy());
-        cluster.environment.faulty_network.set_cut_links(BTreeSet::new());
+        cluster.environment.faulty_network.set_disconnected_links(BTreeSet::new());
         supervisor.apply_due_recoveries(cluster, None).await;
         for id in cluster.machines.keys().copied().collect::<Vec<_>>() {
             // Restart nodes whose store is fenced after a failure, because only reopening the store
             // clears that state.
             let fenced = |machine: &Machine| {
-                machine.process().is_some_and(|process| process.running.server.failure().is_some())
+                machine
+                    .process()
+                    .is_some_and(|process| process.running.server.store_error().is_some())
             };
             if fenced(&cluster.machines[&id]) {
                 cluster.crash(id, CrashPlan::LoseUnsynced).await;

@@ -42,7 +42,7 @@ impl Scene {
     }
 
     fn look<T>(&self, machine: MachineId, look: impl FnOnce(&Group) -> T) -> T {
-        self.0.inspect(machine, |server| look(&server.group(ShardId(1)).unwrap())).unwrap()
+        self.0.inspect(machine, |server| look(&server.raft_group(ShardId(1)).unwrap())).unwrap()
     }
 
     /// Restarts the absent node and returns the number of snapshots it needed to catch up.

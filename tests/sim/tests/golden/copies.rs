@@ -7,7 +7,7 @@ use aryavarth::planted::{PlantedBug, inject_bug};
 use aryavarth_sim::simulation::{LinkFault, MachineId};
 
 use super::recovery::{
-    assert_reply, await_table, check_keys, recover, run_script_lines, start_with_keys,
+    assert_reply, check_keys, recover, run_script_lines, start_with_keys, wait_for_topology,
 };
 use super::script::Session;
 
@@ -22,7 +22,7 @@ fn three_nodes() -> Session {
 #[track_caller]
 fn await_voters(session: &mut Session, voters: &str) {
     let line = format!("shard 1 on {voters},");
-    await_table(session, |table| table.contains(&line) && !table.contains("moves"));
+    wait_for_topology(session, |table| table.contains(&line) && !table.contains("moves"));
 }
 
 /// Starts a cluster in which node 3 has crashed, been removed, and been replaced by node 4.
@@ -31,7 +31,7 @@ fn with_a_removed_node() -> Session {
     run_script_lines(&mut session, "!crash 3");
     assert_reply(&mut session, "~!admin remove 3 lost", "OK");
     run_script_lines(&mut session, "!start 4");
-    await_table(&mut session, |table| !table.contains("node 3"));
+    wait_for_topology(&mut session, |table| !table.contains("node 3"));
     session
 }
 
@@ -47,7 +47,7 @@ fn drain_waits_for(fault: &str, remedy: &str) {
     run_script_lines(&mut session, "!sleep 9000ms");
     assert_reply(&mut session, "~!admin drain 2", "OK");
     run_script_lines(&mut session, "!sleep 5000ms");
-    await_table(&mut session, |table| table.contains("shard 1 on 1 2 3,"));
+    wait_for_topology(&mut session, |table| table.contains("shard 1 on 1 2 3,"));
     run_script_lines(&mut session, remedy);
     await_voters(&mut session, "1 3 4");
 }
@@ -85,7 +85,7 @@ fn begin_slow_copy(session: &mut Session, order: &str) {
     let links = (1..=3).map(|from| ((MachineId(from), MachineId(4)), LinkFault::Narrow(8_000)));
     session.cluster().set_faults(links.collect());
     assert_reply(session, &format!("~!admin {order}"), "OK");
-    await_table(session, |table| {
+    wait_for_topology(session, |table| {
         table.lines().any(|line| line.starts_with("shard 1") && line.contains("moves"))
     });
 }
@@ -116,7 +116,7 @@ fn a_node_that_was_removed_as_lost_returns_until_another_has_its_copies() {
     run_script_lines(&mut session, "!crash 3");
     assert_reply(&mut session, "~!admin remove 3 lost", "OK");
     run_script_lines(&mut session, "!start 3");
-    await_table(&mut session, |table| table.contains("node 3 draining"));
+    wait_for_topology(&mut session, |table| table.contains("node 3 draining"));
     assert_reply(&mut session, "!ended 3", "no");
     run_script_lines(&mut session, "!start 4");
     assert_reply(&mut session, "~!ended 3", "node 3 was removed from the cluster: empty <any>");
@@ -138,7 +138,7 @@ fn a_recovery_uses_the_directory_of_a_removed_node() {
         let mut session = three_nodes();
         run_script_lines(&mut session, "!start 4 5; !sleep 4000ms; !crash 3");
         assert_reply(&mut session, "~!admin remove 3 lost", "OK");
-        await_table(&mut session, |table| !table.contains("node 3"));
+        wait_for_topology(&mut session, |table| !table.contains("node 3"));
         await_voters(&mut session, "1 2 4");
         run_script_lines(
             &mut session,
@@ -162,12 +162,14 @@ fn a_meta_group_with_a_majority_readmits_a_removed_node() {
     let mut session = three_nodes();
     run_script_lines(&mut session, "!start 4 5 6; !sleep 4000ms; !crash 3");
     assert_reply(&mut session, "~!admin remove 3 lost", "OK");
-    await_table(&mut session, |table| !table.contains("node 3"));
+    wait_for_topology(&mut session, |table| !table.contains("node 3"));
     run_script_lines(&mut session, "!crash 1; !crash 2; !sleep 4000ms; !start 3; @6");
     let plan = recover(&mut session);
     assert!(plan.contains("becomes a member again") && !plan.contains("meta group"), "{plan}");
     assert!(!plan.contains("OUTDATED"), "{plan}");
-    await_table(&mut session, |table| table.contains("node 3 active") && !table.contains("gone"));
+    wait_for_topology(&mut session, |table| {
+        table.contains("node 3 active") && !table.contains("gone")
+    });
     check_keys(&mut session, "");
 }
 
@@ -198,7 +200,7 @@ fn fail_during_a_repair(seed: u64) {
     let mut random = Random::new(seed);
     let mut session = start_with_keys(if random.chance(500) { "!shards 6" } else { "!growing 6" });
     run_script_lines(&mut session, "!start 2 3 4; !sleep 10000ms");
-    let nodes = random.choose(3, &[1, 2, 3, 4]);
+    let nodes = random.choose_multiple(3, &[1, 2, 3, 4]);
     let [first, second, through] = nodes[..] else { unreachable!() };
     eprintln!("seed {seed}: {nodes:?}");
     run_script_lines(&mut session, &format!("@{through}"));
@@ -221,7 +223,7 @@ fn fail_during_a_repair(seed: u64) {
         assert_reply(&mut session, &format!("~!admin remove {second} lost"), "OK");
     }
     run_script_lines(&mut session, "!sleep 5000ms; !start 6");
-    await_table(&mut session, |table| {
+    wait_for_topology(&mut session, |table| {
         let mut shards = table.lines().filter(|line| line.starts_with("shard"));
         ["gone", "moves", "nobody"].iter().all(|word| !table.contains(word))
             && shards.all(|line| line.split(' ').count() >= 9)

@@ -13,7 +13,7 @@ use aryavarth_replication::{ShardId, Timing};
 use aryavarth_server::simulation::{SimServer, SimulatedClientSocket};
 use aryavarth_settings::Routing;
 use aryavarth_sim::simulation::{
-    ClusterPlan, LinkFault, LinkFaults, MachineId, NoReply, ScriptedCluster,
+    ClusterPlan, LinkFault, LinkFaults, MachineId, NoReplyReason, ScriptedCluster,
 };
 use aryavarth_testkit::golden::show;
 use aryavarth_testkit::{encode_request, take_reply};
@@ -36,7 +36,7 @@ impl Scene {
         let plan =
             ClusterPlan { sharding, factor: ReplicationFactor::Three, routing: Routing::Forward };
         let mut cluster = ScriptedCluster::new(plan);
-        cluster.configure(mode, Timing::scaled_to(cluster_timeout));
+        cluster.configure(mode, Timing::from_cluster_timeout(cluster_timeout));
         let machines: Vec<_> = (1..=machines).map(MachineId).collect();
         machines.iter().for_each(|machine| cluster.start(*machine).unwrap());
         cluster.wait(10 * cluster_timeout);
@@ -46,7 +46,7 @@ impl Scene {
     }
 
     fn leader(&self, shard: ShardId) -> MachineId {
-        let leads = |server: &SimServer| server.group(shard).is_some_and(|it| it.is_leader());
+        let leads = |server: &SimServer| server.raft_group(shard).is_some_and(|it| it.is_leader());
         let leader =
             self.machines.iter().find(|it| self.cluster.inspect(**it, leads) == Some(true));
         *leader.unwrap_or_else(|| panic!("no leader:\n{}", self.cluster.topology_table()))
@@ -60,7 +60,7 @@ impl Scene {
     /// trying to move it back after a failover.
     fn transfer(&self, to: MachineId) {
         let transfer = AdminRequest::Transfer { shard: Some(SHARD.0), to: to.0 };
-        self.cluster.request(self.leader(META_GROUP), transfer).unwrap();
+        self.cluster.send_admin_request(self.leader(META_GROUP), transfer).unwrap();
         self.cluster.wait(3 * SECOND);
         assert_eq!(self.leader(SHARD), to);
     }
@@ -88,8 +88,8 @@ impl Scene {
     fn reply(&self, connection: &SimulatedClientSocket) -> String {
         match self.cluster.receive(connection) {
             Ok(mut bytes) => show::format_reply(&take_reply(&mut bytes).unwrap()),
-            Err(NoReply::Closed) => "closed".to_owned(),
-            Err(NoReply::Silence) => panic!("a request gets no answer"),
+            Err(NoReplyReason::Closed) => "closed".to_owned(),
+            Err(NoReplyReason::Silence) => panic!("a request gets no answer"),
         }
     }
 
@@ -116,17 +116,18 @@ impl Scene {
             assert_eq!(self.readiness_problem(*machine), None, "of {machine}");
             self.cluster.wait(SECOND);
         }
-        assert_eq!(self.cluster.violation(), None);
+        assert_eq!(self.cluster.first_violation(), None);
     }
 
     fn readiness_problem(&self, machine: MachineId) -> Option<String> {
-        self.cluster.inspect(machine, SimServer::readiness_problem).unwrap()
+        self.cluster.inspect(machine, SimServer::not_ready_reason).unwrap()
     }
 
     #[track_caller]
     fn assert_status(&self, at: &[MachineId], expected: ClusterCondition) {
         for machine in at {
-            let summary = self.cluster.inspect(*machine, SimServer::summary).flatten().unwrap();
+            let summary =
+                self.cluster.inspect(*machine, SimServer::health_summary).flatten().unwrap();
             assert_eq!(summary.state, expected, "at {machine}: {summary:?}");
             let info = self.reply(&self.send(*machine, "CLUSTER INFO"));
             assert!(!info.contains("cluster_state:fail"), "at {machine}: {info}");
@@ -214,7 +215,7 @@ fn one_cut_link_is_a_risk_and_no_outage() {
     for (mode, machines) in [(Mode::Replicated, 3), (Mode::Sharded, 3), (Mode::Sharded, 7)] {
         let scene = Scene::new(mode, machines, SECOND);
         let has_replica = |machine: &MachineId| {
-            scene.cluster.inspect(*machine, |server| server.group(SHARD).is_some()).unwrap()
+            scene.cluster.inspect(*machine, |server| server.raft_group(SHARD).is_some()).unwrap()
         };
         let meta_leader = scene.leader(META_GROUP);
         let leader = scene.others(meta_leader).into_iter().rfind(has_replica).unwrap();
@@ -259,7 +260,7 @@ fn nodes_restart_and_hand_over_with_round_trips_of_half_the_cluster_timeout() {
 fn the_cluster_timeout_changes_in_a_rolling_restart() {
     let mut scene = Scene::new(Mode::Replicated, 3, SECOND);
     for cluster_timeout in [3 * SECOND, SECOND] {
-        scene.cluster.configure(Mode::Replicated, Timing::scaled_to(cluster_timeout));
+        scene.cluster.configure(Mode::Replicated, Timing::from_cluster_timeout(cluster_timeout));
         for machine in scene.machines.clone() {
             scene.cluster.crash(machine, CrashPlan::KillProcess);
             scene.cluster.start(machine).unwrap();

@@ -2,7 +2,7 @@
 
 use aryavarth::planted::{PlantedBug, inject_bug};
 
-use super::recovery::{assert_reply, await_table, run_script_lines, start_with_keys};
+use super::recovery::{assert_reply, run_script_lines, start_with_keys, wait_for_topology};
 
 /// Suspends a leader, changes a key through its successor, and returns what the old leader replies
 /// for that key once it resumes. The old leader stays partitioned, because any message from the new
@@ -10,7 +10,7 @@ use super::recovery::{assert_reply, await_table, run_script_lines, start_with_ke
 fn read_after_suspension() -> String {
     let mut session = start_with_keys("!shards 1");
     run_script_lines(&mut session, "!start 2 3");
-    await_table(&mut session, |table| {
+    wait_for_topology(&mut session, |table| {
         table.matches("on 1 2 3,").count() == 2 && !table.contains("moves")
     });
     assert_reply(&mut session, "~!admin transfer all 1", "OK");

@@ -34,7 +34,7 @@ pub fn start_capture() {
 }
 
 /// Returns the captured log lines that contain `text`.
-pub fn lines_with(text: &str) -> String {
+pub fn lines_containing(text: &str) -> String {
     let log = LOG.with_borrow(|log| String::from_utf8_lossy(log).into_owned());
     log.split_inclusive('\n').filter(|line| line.contains(text)).map(str::trim_start).collect()
 }

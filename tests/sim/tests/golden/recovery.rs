@@ -21,7 +21,7 @@ pub fn run_script_lines(session: &mut Session, lines: &str) {
 }
 
 #[track_caller]
-pub fn await_table(session: &mut Session, holds: impl Fn(&str) -> bool) {
+pub fn wait_for_topology(session: &mut Session, holds: impl Fn(&str) -> bool) {
     let has_come = (0..500).any(|_| {
         run_script_lines(session, "!sleep 250ms");
         holds(&session.perform("!table"))
@@ -109,7 +109,7 @@ fn lose_nodes_of_a_growing_cluster(seed: u64) {
         );
     }
     let count = random.within(&(2..=all.len() as u64 - 1)) as usize;
-    let lost = random.choose(count, &all);
+    let lost = random.choose_multiple(count, &all);
     let left: Vec<u64> = all.iter().copied().filter(|it| !lost.contains(it)).collect();
     eprintln!("seed {seed}: {lost:?} are lost\n{}", session.perform("!table"));
     let words = |side: &[u64]| side.iter().map(u64::to_string).collect::<Vec<_>>().join(" ");
@@ -138,7 +138,7 @@ fn lose_nodes_of_a_growing_cluster(seed: u64) {
     left.iter().for_each(|machine| assert_reply(&mut session, &format!("!ended {machine}"), "no"));
     run_script_lines(&mut session, &format!("!crash {}; @7", left[0]));
     check_keys(&mut session, "");
-    assert_eq!(session.cluster().violation(), None);
+    assert_eq!(session.cluster().first_violation(), None);
 }
 
 #[test]
@@ -155,7 +155,7 @@ fn a_growing_cluster_is_recovered_under_further_seeds() {
 /// Loses the leader at various points during a snapshot transfer, and restarts the survivor before
 /// recovering the cluster.
 #[test]
-fn a_plan_says_if_the_survivor_has_a_part_of_a_snapshot() {
+fn recovery_plan_reports_a_partial_snapshot() {
     let new = "n".repeat(1500);
     let outcomes = (1..).step_by(90).map(|call| {
         let mut session = start_with_keys("!shards 1");
@@ -201,7 +201,7 @@ fn two_halves() -> (Session, String) {
     );
     assert_reply(&mut session, "~!admin remove 4 lost", "OK");
     assert_reply(&mut session, "~!admin remove 5 lost", "OK");
-    await_table(&mut session, |table| !table.contains("gone"));
+    wait_for_topology(&mut session, |table| !table.contains("gone"));
     run_script_lines(&mut session, "!start 6; !cut 1 2 3 6 | 4 5; @4");
     let plan = recover(&mut session);
     run_script_lines(&mut session, "!sleep 3000ms; !crash 4; !crash 5; !start 4 5; !sleep 3000ms");

@@ -8,8 +8,8 @@ use aryavarth_node::AdminRequest;
 use aryavarth_replication::Timing;
 use aryavarth_server::simulation::{SimServer, SimulatedClientSocket};
 use aryavarth_settings::Routing;
-use aryavarth_sim::simulation::{ClusterPlan, MachineId, NoReply, ScriptedCluster};
-use aryavarth_testkit::golden::{merge_with_patterns, run_steps, show, split_args};
+use aryavarth_sim::simulation::{ClusterPlan, MachineId, NoReplyReason, ScriptedCluster};
+use aryavarth_testkit::golden::{preserve_matching_patterns, run_steps, show, split_args};
 use aryavarth_testkit::{Reply, encode_request, take_reply};
 use aryavarth_topology::{Mode, ReplicationFactor, ShardCount, Sharding};
 
@@ -46,7 +46,7 @@ pub fn run(script: &str) -> String {
     let mut session = Session::new();
     run_steps(script, &['>', '@', '!', '~'], |line, expected| {
         let got = session.run_line(line, expected);
-        let violation = session.cluster.as_ref().and_then(ScriptedCluster::violation);
+        let violation = session.cluster.as_ref().and_then(ScriptedCluster::first_violation);
         assert_eq!(violation, None, "after {line:?}");
         got
     })
@@ -90,7 +90,7 @@ impl Session {
                 self.cluster().wait(RETRY_DELAY);
             }
             let actual = self.perform(line);
-            got = merge_with_patterns(expected, &actual.lines().collect::<Vec<_>>());
+            got = preserve_matching_patterns(expected, &actual.lines().collect::<Vec<_>>());
             if got == expected {
                 break;
             }
@@ -130,11 +130,11 @@ impl Session {
                 return self.use_disk(directive, rest);
             }
             "!repeat" => return self.repeat(rest),
-            "!log" => return node_logs::lines_with(rest),
+            "!log" => return node_logs::lines_containing(rest),
             "!slowest" => return format!("{} ms\n", std::mem::take(&mut self.slowest).as_millis()),
             "!status" => {
                 let machine = self.machine();
-                let summary = self.cluster().inspect(machine, SimServer::summary).flatten();
+                let summary = self.cluster().inspect(machine, SimServer::health_summary).flatten();
                 return format!("{}\n", summary.expect("the node runs"));
             }
             "!advice" => return self.advice(),
@@ -200,16 +200,18 @@ impl Session {
                 let start = |at: u64| at.saturating_sub(before).max(at.min(64));
                 let zeros = |at: u64| vec![0; (at - start(at)) as usize + text.len()];
                 let places =
-                    self.cluster().corrupt(machine, text.as_bytes(), |path, at| match directive {
-                        "!corrupt" => disk.flip_bit(path, start(at), 0),
-                        _ => disk.overwrite(path, start(at), &zeros(at)),
+                    self.cluster().corrupt_matching_bytes(machine, text.as_bytes(), |path, at| {
+                        match directive {
+                            "!corrupt" => disk.flip_bit(path, start(at), 0),
+                            _ => disk.overwrite(path, start(at), &zeros(at)),
+                        }
                     });
                 assert!(places > 0, "machine {machine} has no {text:?}");
             }
             "!image" => _ = self.images.insert(machine, disk.crashed_image(CrashPlan::KillProcess)),
             "!rollback" => {
                 let image = self.images.remove(&machine).expect("an image was taken");
-                self.cluster().roll_back(machine, image);
+                self.cluster().restore_disk_image(machine, image);
             }
             _ => {
                 let exists = disk.files().iter().any(|(path, _)| path.starts_with(text));
@@ -222,8 +224,8 @@ impl Session {
     fn problems(&mut self) -> String {
         let machine = self.machine();
         let show = |server: &SimServer| {
-            let problems = server.summary()?.problems.into_iter().map(|it| it.what + "\n");
-            let readiness = server.readiness_problem().map(|why| format!("not ready: {why}\n"));
+            let problems = server.health_summary()?.problems.into_iter().map(|it| it.what + "\n");
+            let readiness = server.not_ready_reason().map(|why| format!("not ready: {why}\n"));
             Some(problems.chain(readiness).collect())
         };
         self.cluster().inspect(machine, show).flatten().expect("the node runs")
@@ -231,7 +233,7 @@ impl Session {
 
     fn advice(&mut self) -> String {
         let machine = self.machine();
-        let summary = self.cluster().inspect(machine, SimServer::summary).flatten();
+        let summary = self.cluster().inspect(machine, SimServer::health_summary).flatten();
         let problems = summary.expect("the node runs").problems;
         problems.into_iter().filter_map(|problem| Some(problem.action? + "\n")).collect()
     }
@@ -241,7 +243,7 @@ impl Session {
         let show = |server: &SimServer| {
             let counts = server.node()?.member()?.repair_counts();
             let problems =
-                server.summary()?.problems.into_iter().map(|problem| problem.what + "\n");
+                server.health_summary()?.problems.into_iter().map(|problem| problem.what + "\n");
             let problems: String = problems.filter(|what| what.contains("differ")).collect();
             Some(format!(
                 "{:?} comparisons, {:?} mismatches\n{problems}",
@@ -280,7 +282,7 @@ impl Session {
     /// Sends an admin request to the current node and formats the outcome.
     fn request(&mut self, request: &str) -> String {
         let of = self.machine();
-        match self.cluster().request(of, read_request(request)) {
+        match self.cluster().send_admin_request(of, read_request(request)) {
             Ok(()) => "OK\n".to_owned(),
             Err(refusal) => format!("(refused) {refusal}\n"),
         }
@@ -348,8 +350,8 @@ impl Session {
                     // the next request.
                     self.connections.remove(&self.current);
                     return match nothing {
-                        NoReply::Closed => Reply::Closed,
-                        NoReply::Silence => Reply::Silence,
+                        NoReplyReason::Closed => Reply::Closed,
+                        NoReplyReason::Silence => Reply::Silence,
                     };
                 }
             }

@@ -109,13 +109,13 @@ impl TestCluster {
         cluster
     }
 
-    pub fn timeouts(mut self, timeouts: Timeouts) -> TestCluster {
+    pub fn with_timeouts(mut self, timeouts: Timeouts) -> TestCluster {
         self.timeouts = timeouts;
         self
     }
 
     /// Sets how long a node may be silent before it is declared permanently lost.
-    pub fn node_lost_after(mut self, lost_after: &'static str) -> TestCluster {
+    pub fn with_node_loss_timeout(mut self, lost_after: &'static str) -> TestCluster {
         self.lost_after = lost_after;
         self
     }
@@ -128,7 +128,7 @@ impl TestCluster {
 
     /// Sets the `join` setting for nodes that start from now on. While it is set, no node gets
     /// `--init`.
-    pub fn set_join(&mut self, join: Option<String>) {
+    pub fn set_join_address(&mut self, join: Option<String>) {
         self.join = join;
     }
 
@@ -151,7 +151,7 @@ impl TestCluster {
 
     /// Runs each node in its own namespace of `network`, while the test thread stays in the outer
     /// namespace.
-    pub fn on_network(mut self, network: Network) -> TestCluster {
+    pub fn with_network(mut self, network: Network) -> TestCluster {
         for (node, site) in self.sites.iter_mut().enumerate() {
             let host = network.address(node);
             site.client = format!("{host}:{CLIENT_PORT}");
@@ -305,7 +305,7 @@ impl TestCluster {
     /// Returns everything that a node has logged so far.
     pub fn log(&self, node: usize) -> String {
         if let Some(process) = &self.sites[node].process {
-            process.await_queued_log_lines();
+            process.wait_for_log_flush();
         }
         self.log_file(node).text()
     }
@@ -382,20 +382,20 @@ impl TestCluster {
     }
 
     /// Builds an `aryavarth` command with the given arguments that connects to `node`.
-    pub fn command(&self, node: usize, words: &[&str]) -> Command {
-        TestCluster::command_at(self.address(node), words)
+    pub fn cli_command(&self, node: usize, words: &[&str]) -> Command {
+        TestCluster::cli_command_for_addresses(self.address(node), words)
     }
 
     /// Builds an `aryavarth` command with the given arguments that connects to a comma-separated
     /// list of addresses.
-    pub fn command_at(addresses: &str, words: &[&str]) -> Command {
+    pub fn cli_command_for_addresses(addresses: &str, words: &[&str]) -> Command {
         command_of(addresses, words)
     }
 
     /// Runs an `aryavarth cluster` subcommand against a node, and returns its exit code and
     /// combined output.
     pub fn run_cluster_command(&self, node: usize, words: &[&str]) -> (Option<i32>, String) {
-        let output = self.command(node, &[&["cluster"], words].concat()).output().unwrap();
+        let output = self.cli_command(node, &[&["cluster"], words].concat()).output().unwrap();
         let said = [output.stdout, output.stderr].concat();
         (output.status.code(), String::from_utf8_lossy(&said).into_owned())
     }

@@ -183,12 +183,12 @@ impl Network {
     }
 
     /// Disconnects a machine from the bridge, so that neither nodes nor clients can reach it.
-    pub fn unplug(&self, host: usize) {
+    pub fn disconnect_host(&self, host: usize) {
         self.client_namespace().run_ip_commands(&format!("link set port{host} down\n"));
     }
 
-    /// Reconnects a machine to the bridge after `unplug`.
-    pub fn plug(&self, host: usize) {
+    /// Reconnects a machine to the bridge after `disconnect_host`.
+    pub fn reconnect_host(&self, host: usize) {
         self.client_namespace().run_ip_commands(&format!("link set port{host} up\n"));
     }
 }

@@ -97,17 +97,17 @@ impl LinkProxies {
     }
 
     /// Sets the condition of the link that carries connections from node `from` to node `to`.
-    pub fn set(&self, from: usize, to: usize, weather: LinkCondition) {
+    pub fn set_condition(&self, from: usize, to: usize, weather: LinkCondition) {
         *self.lines[&(from, to)].weather.lock().unwrap() = weather;
     }
 
     /// Sets the condition of every link.
-    pub fn set_all(&self, weather: LinkCondition) {
+    pub fn set_all_conditions(&self, weather: LinkCondition) {
         self.lines.values().for_each(|line| *line.weather.lock().unwrap() = weather);
     }
 
     /// Returns the total number of bits that the proxies have flipped.
-    pub fn flipped_bits(&self) -> u64 {
+    pub fn flipped_bit_count(&self) -> u64 {
         self.lines.values().map(|line| line.turned.load(Ordering::SeqCst)).sum()
     }
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use super::TestCluster;
 use crate::connection::Connection;
 use crate::reply::Reply;
-use crate::wait::{TIMEOUT, eventually_some, poll};
+use crate::wait::{TIMEOUT, poll, wait_for_value};
 
 /// Maximum extra pause before polling again after a slow status request.
 const MAX_PAUSE: Duration = Duration::from_millis(500);
@@ -26,8 +26,8 @@ impl TestCluster {
     }
 
     /// Returns the ID that the cluster has assigned to `node`.
-    pub fn id(&self, node: usize) -> u64 {
-        let status = eventually_some("a status", || self.status(node));
+    pub fn node_id(&self, node: usize) -> u64 {
+        let status = wait_for_value("a status", || self.status(node));
         let nodes = status["nodes"].as_array().unwrap();
         nodes.iter().find(|node| node["myself"] == true).unwrap()["id"].as_u64().unwrap()
     }
@@ -103,7 +103,7 @@ impl TestCluster {
 
     /// Returns the node that leads the most shards.
     pub fn busiest_leader(&self) -> usize {
-        let status = eventually_some("a status", || self.live().find_map(|node| self.status(node)));
+        let status = wait_for_value("a status", || self.live().find_map(|node| self.status(node)));
         let nodes = status["nodes"].as_array().unwrap();
         let chief = nodes.iter().max_by_key(|node| node["leads"].as_u64()).unwrap();
         let client = chief["client"].as_str().unwrap();

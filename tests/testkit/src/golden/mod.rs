@@ -8,7 +8,7 @@
 //!
 //! Each crate defines and runs its own commands. This module provides the common parts: [`check`]
 //! runs and compares the files, [`steps`] iterates over commands and their output, [`words`] splits
-//! a line into arguments like `redis-cli`, [`show`] formats replies, and [`merge_with_patterns`]
+//! a line into arguments like `redis-cli`, [`show`] formats replies, and [`preserve_matching_patterns`]
 //! preserves patterns that still match.
 //!
 //! Run `UPDATE=1 cargo test` to write the actual output into the scripts, and then review the diff.
@@ -21,6 +21,6 @@ mod steps;
 mod words;
 
 pub use files::check;
-pub use pattern::merge_with_patterns;
+pub use pattern::preserve_matching_patterns;
 pub use steps::run_steps;
-pub use words::{split_args, unescaped};
+pub use words::{split_args, unescape};

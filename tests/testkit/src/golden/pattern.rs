@@ -4,7 +4,7 @@
 //! of lines.
 
 /// Returns the actual lines, but keeps each expected pattern that still matches.
-pub fn merge_with_patterns(expected: &[&str], actual: &[&str]) -> Vec<String> {
+pub fn preserve_matching_patterns(expected: &[&str], actual: &[&str]) -> Vec<String> {
     if matches(expected, actual) {
         return expected.iter().map(|line| (*line).to_owned()).collect();
     }

@@ -11,7 +11,7 @@ fn nested(reply: &Reply, prefix: &str) -> String {
         Reply::Simple(text) => format!("{text}\n"),
         Reply::Error(text) => format!("(error) {text}\n"),
         Reply::Integer(number) => format!("(integer) {number}\n"),
-        Reply::Bulk(bytes) => format!("{}\n", quoted(bytes)),
+        Reply::Bulk(bytes) => format!("{}\n", quote_bytes(bytes)),
         Reply::Verbatim(text) => {
             text[4..].trim_end_matches('\n').lines().map(|line| format!("| {line}\n")).collect()
         }
@@ -59,7 +59,7 @@ fn map(replies: &[Reply], prefix: &str) -> String {
 }
 
 /// Formats bytes as a double-quoted string with escape sequences.
-pub fn quoted(bytes: &[u8]) -> String {
+pub fn quote_bytes(bytes: &[u8]) -> String {
     format!("\"{}\"", escaped(bytes, b"\"\\"))
 }
 

@@ -1,7 +1,7 @@
 //! Splits a script line into command arguments.
 
 /// Decodes the escape sequences in `text`. Panics if a quote is not closed.
-pub fn unescaped(text: &str) -> Vec<u8> {
+pub fn unescape(text: &str) -> Vec<u8> {
     let quoted = format!("\"{}\"", text.replace('"', "\\\""));
     split_args(&quoted).unwrap_or_else(|| panic!("no bytes: {text:?}")).swap_remove(0)
 }
@@ -70,5 +70,5 @@ fn words_as_in_a_terminal() {
     assert_eq!(split_args("SET a  b").map(|words| words.len()), Some(3));
     assert_eq!(read(r#""a\x00\n\"b" 'c d'"#).as_deref(), Some(r#"a\x00\n\"bc d"#));
     assert_eq!(split_args("\"open"), None);
-    assert_eq!(unescaped("a\\r\\n"), b"a\r\n");
+    assert_eq!(unescape("a\\r\\n"), b"a\r\n");
 }

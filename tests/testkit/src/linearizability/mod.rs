@@ -28,7 +28,7 @@ use std::collections::BTreeMap;
 use std::fmt::Debug;
 
 pub use call::{Answer, Call, Request};
-use search::Search;
+use search::LinearizationSearch;
 
 /// Checks that the calls on each key are linearizable, assuming that no key exists initially.
 ///
@@ -41,7 +41,7 @@ pub fn check<Key: Ord + Debug>(calls: &[Call<Key>]) -> Result<(), String> {
         keys.entry(&call.key).or_default().push(call);
     }
     for (key, calls) in keys {
-        let search = Search::new(&calls);
+        let search = LinearizationSearch::new(&calls);
         search.run().map_err(|why| format!("{key:?} is not linearizable: {why}"))?;
     }
     Ok(())

@@ -34,7 +34,7 @@ struct Answered {
     ended: u64,
 }
 
-pub struct Search {
+pub struct LinearizationSearch {
     /// The calls that received a reply, sorted by start time.
     answered: Vec<Answered>,
     unknown: UnansweredCalls,
@@ -130,8 +130,8 @@ impl Display for Answered {
     }
 }
 
-impl Search {
-    pub fn new<Key>(calls: &[&Call<Key>]) -> Search {
+impl LinearizationSearch {
+    pub fn new<Key>(calls: &[&Call<Key>]) -> LinearizationSearch {
         let mut answered = Vec::new();
         let mut unknown = Vec::new();
         for call in calls {
@@ -152,7 +152,7 @@ impl Search {
         });
         let adds = calls.iter().any(|call| matches!(call.request, Request::Add(_)));
         let unknown = UnansweredCalls::new(unknown, &needed.collect(), adds);
-        Search { answered, unknown }
+        LinearizationSearch { answered, unknown }
     }
 
     /// Searches for a valid linearization. On failure, the error describes the longest partial
@@ -216,7 +216,7 @@ impl Search {
                 places.push(take(index, after, used));
                 continue;
             }
-            for way in self.unknown.sequences(at.value, &call.needs(), used, deadline) {
+            for way in self.unknown.candidate_sequences(at.value, &call.needs(), used, deadline) {
                 places.extend(call.fits(way.value).map(|after| take(index, after, &way.used)));
             }
         }
@@ -244,7 +244,7 @@ impl Search {
             let _ = write!(text, "\n  {call}");
         }
         text.push_str("\nWithout an answer, and not needed so far:");
-        for (request, begun) in self.unknown.available(&ways[0], deadline) {
+        for (request, begun) in self.unknown.unused_calls(&ways[0], deadline) {
             let _ = write!(text, "\n  {begun}.. {request:?}");
         }
         text

@@ -110,7 +110,7 @@ impl UnansweredCalls {
 
     /// Returns the sequences of unused calls that take the key from `value` to a state that
     /// satisfies `needs`.
-    pub fn sequences(
+    pub fn candidate_sequences(
         &self,
         value: Option<u64>,
         needs: &Precondition,
@@ -138,7 +138,11 @@ impl UnansweredCalls {
     }
 
     /// Returns the unused calls that began by `deadline`.
-    pub fn available(&self, used: &[usize], deadline: u64) -> impl Iterator<Item = (Request, u64)> {
+    pub fn unused_calls(
+        &self,
+        used: &[usize],
+        deadline: u64,
+    ) -> impl Iterator<Item = (Request, u64)> {
         let calls = self.calls.iter().enumerate().filter(move |(number, (_, begun))| {
             *begun <= deadline && used.binary_search(number).is_err()
         });

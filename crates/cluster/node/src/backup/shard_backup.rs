@@ -7,10 +7,10 @@
 use std::ops::RangeInclusive;
 
 use aryavarth_replication::{Term, split};
-use aryavarth_topology::{Address, NodeId, ShardId, Slot, slots_of};
+use aryavarth_topology::{Address, NodeId, ShardId, Slot, slots_after_splits};
 
 use crate::clustered::ClusterHandle;
-use crate::local_shards::ServingAuthority;
+use crate::local_shards::ServingStatus;
 
 /// The reason why a shard backup cannot be started or completed on this node.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -52,9 +52,11 @@ impl ClusterHandle {
 
     /// Starts a backup of every shard that this node leads.
     pub fn begin_backups(&self) -> Result<Vec<ShardBackup>, ShardBackupError> {
-        let map = self.shards.slots().map().ok_or(ShardBackupError::NoCluster)?;
-        let first_slots =
-            self.shards.led_shards().filter_map(|it| Slot::new(*map.slots_of(it)?.start()));
+        let map = self.shards.slots().shard_map().ok_or(ShardBackupError::NoCluster)?;
+        let first_slots = self
+            .shards
+            .locally_led_shards()
+            .filter_map(|it| Slot::new(*map.shard_slots(it)?.start()));
         first_slots.map(|slot| self.begin_backup(slot)).collect()
     }
 
@@ -70,16 +72,20 @@ impl ClusterHandle {
     /// Returns the shard's slots according to the local store, because the topology may not reflect
     /// a recent split yet.
     fn own_slots(&self, shard: ShardId) -> aryavarth::Result<Option<RangeInclusive<u16>>> {
-        Ok(slots_of(self.shards.slots(), shard, &split::child_shards(&self.store, shard)?))
+        Ok(slots_after_splits(
+            self.shards.slots(),
+            shard,
+            &split::child_shards(&self.store, shard)?,
+        ))
     }
 
     /// Returns the client address of the shard's leader, if the leader is known to be another node.
     fn leader_elsewhere(&self, shard: ShardId) -> Option<Address> {
         let view = self.views.latest_view();
-        let leader: Option<NodeId> = match self.shards.get(shard).authority() {
-            ServingAuthority::Elsewhere(node) => Some(node),
-            ServingAuthority::Absent => view.leaders.get(&shard).copied(),
-            ServingAuthority::Leads(_) | ServingAuthority::Unsure => None,
+        let leader: Option<NodeId> = match self.shards.get(shard).serving_status() {
+            ServingStatus::Elsewhere(node) => Some(node),
+            ServingStatus::Absent => view.leaders.get(&shard).copied(),
+            ServingStatus::Leads(_) | ServingStatus::Unsure => None,
         };
         let leader = leader.filter(|node| view.myself != Some(*node))?;
         view.client_address(leader).cloned()

@@ -18,7 +18,7 @@ use crate::clustered::ClusterHandle;
 
 /// The reason why a copy of this node's store would be incomplete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum IncompleteCopy {
+pub enum IncompleteCopyError {
     #[error("this node has no shard yet")]
     Empty,
     /// The replica is receiving a snapshot, or its leader is not responding.
@@ -47,43 +47,46 @@ impl ClusterHandle {
     /// blocks the calling thread.
     ///
     /// # Errors
-    /// Returns [`IncompleteCopy`] if the copy would be incomplete. Anything that has been copied
+    /// Returns [`IncompleteCopyError`] if the copy would be incomplete. Anything that has been copied
     /// must then be discarded.
-    pub fn copy_complete_store<T>(&self, copy: impl FnOnce() -> T) -> Result<T, IncompleteCopy> {
+    pub fn copy_complete_store<T>(
+        &self,
+        copy: impl FnOnce() -> T,
+    ) -> Result<T, IncompleteCopyError> {
         let before = self.runtime.block_on(self.whole_replicas())?;
         // Leftover keys of a dropped replica would be resurrected if this copy were imported
         // together with those of other nodes.
         if let Some(shard) = self.store.shards_with_leftover_keys().first() {
-            return Err(IncompleteCopy::Leaves(*shard));
+            return Err(IncompleteCopyError::Leaves(*shard));
         }
         let copied = copy();
         let now = self.snapshots();
         if !now.keys().eq(before.keys()) {
-            return Err(IncompleteCopy::Moved);
+            return Err(IncompleteCopyError::Moved);
         }
         match before.iter().find(|(shard, snapshots)| now.get(*shard) != Some(*snapshots)) {
-            Some((shard, _)) => Err(IncompleteCopy::Lags(*shard)),
+            Some((shard, _)) => Err(IncompleteCopyError::Lags(*shard)),
             None => Ok(copied),
         }
     }
 
     /// Waits until every replica has all writes acknowledged so far. Returns the number of
     /// snapshots that each replica has received.
-    async fn whole_replicas(&self) -> Result<BTreeMap<ShardId, Option<u64>>, IncompleteCopy> {
+    async fn whole_replicas(&self) -> Result<BTreeMap<ShardId, Option<u64>>, IncompleteCopyError> {
         let before = self.snapshots();
         if before.is_empty() {
-            return Err(IncompleteCopy::Empty);
+            return Err(IncompleteCopyError::Empty);
         }
-        let all = self.shards.slots().map().map_or(0, |map| map.count());
+        let all = self.shards.slots().shard_map().map_or(0, |map| map.count());
         if before.len() < all {
-            return Err(IncompleteCopy::Part { here: before.len(), all });
+            return Err(IncompleteCopyError::Part { here: before.len(), all });
         }
         let lags = before.keys().map(|shard| async move {
             let is_whole = self.shards.get(*shard).lease().is_some() || self.catch_up(*shard).await;
             (!is_whole).then_some(*shard)
         });
         match join_all(lags).await.into_iter().flatten().next() {
-            Some(shard) => Err(IncompleteCopy::Lags(shard)),
+            Some(shard) => Err(IncompleteCopyError::Lags(shard)),
             None => Ok(before),
         }
     }

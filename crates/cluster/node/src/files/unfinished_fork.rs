@@ -18,12 +18,12 @@ pub(crate) fn original_cluster_id(data_dir: &DataDir) -> Result<Option<ClusterId
 }
 
 /// Marks the directory as being forked from the cluster `origin`.
-pub(crate) fn begin(data_dir: &DataDir, origin: ClusterId) -> Result<(), NodeError> {
+pub(crate) fn mark_fork_started(data_dir: &DataDir, origin: ClusterId) -> Result<(), NodeError> {
     data_dir.replace(FILE, origin.to_string().as_bytes())
 }
 
 /// Removes the mark, so that a node can start on the directory.
-pub(crate) fn finish(data_dir: &DataDir) -> Result<(), NodeError> {
+pub(crate) fn mark_fork_finished(data_dir: &DataDir) -> Result<(), NodeError> {
     data_dir.remove(FILE)
 }
 

@@ -22,8 +22,8 @@ use aryavarth_topology::{
 use crate::messages::{Heartbeat, LeaderReport, ReplicaDivergence, SearchState};
 use crate::shared_clock::ClockOffset;
 use crate::status::{
-    ClusterCondition, Diagnosis, HealthSummary, MissingReason, MissingReplica, OutageReason,
-    Problem, ReplicaSummary, ShardOutage,
+    ClusterCondition, ConnectionDiagnosis, HealthProblem, HealthSummary, MissingReplica,
+    MissingReplicaReason, OutageReason, ReplicaSummary, ShardOutage,
 };
 use crate::timeouts::FAILURE_TIMEOUT;
 
@@ -39,7 +39,7 @@ pub const LOST_MAJORITY_ADVICE: &str = "if too few of the missing nodes still ha
     `aryavarth cluster recover` on a survivor (docs/recovery.md); otherwise start or reconnect them";
 
 /// The observations from which the cluster's health is assessed.
-pub(crate) struct HealthEvidence<'n> {
+pub(crate) struct HealthObservations<'n> {
     pub topology: &'n Topology,
     pub timing: Timing,
     /// The last heartbeat of each node.
@@ -59,17 +59,19 @@ pub(crate) struct HealthEvidence<'n> {
 
 /// Uses the leader's report to determine why a follower does not count as a live replica. Returns
 /// the reason, together with how long the follower has been unresponsive or how far it lags.
-pub(crate) fn missing_reason_from_report(
+pub(crate) fn missing_replica_reason(
     led: &LeaderReport,
     node: NodeId,
     timing: Timing,
-) -> Option<(MissingReason, Option<Duration>)> {
+) -> Option<(MissingReplicaReason, Option<Duration>)> {
     let span =
         |millis: &BTreeMap<u64, u64>| millis.get(&node.0).copied().map(Duration::from_millis);
     match span(&led.silence_ms).filter(|silent| *silent >= timing.scale(FAILURE_TIMEOUT)) {
-        Some(silent) => Some((MissingReason::Silent, Some(silent))),
-        None if led.snapshots.contains_key(&node.0) => Some((MissingReason::CatchingUp, None)),
-        None => span(&led.behind_ms).map(|delay| (MissingReason::Behind, Some(delay))),
+        Some(silent) => Some((MissingReplicaReason::Silent, Some(silent))),
+        None if led.snapshots.contains_key(&node.0) => {
+            Some((MissingReplicaReason::CatchingUp, None))
+        }
+        None => span(&led.behind_ms).map(|delay| (MissingReplicaReason::Behind, Some(delay))),
     }
 }
 
@@ -84,12 +86,12 @@ fn catching_up(copies: &ReplicaSummary) -> impl Iterator<Item = u64> {
 fn nodes_behind(copies: &BTreeMap<ShardId, ReplicaSummary>) -> BTreeSet<u64> {
     let of_data = copies.iter().filter(|(shard, _)| **shard != META_GROUP);
     let missing = of_data.flat_map(|(_, copies)| &copies.missing);
-    let running =
-        missing.filter(|it| it.reason.is_catching_up() || it.reason == MissingReason::Silent);
+    let running = missing
+        .filter(|it| it.reason.is_catching_up() || it.reason == MissingReplicaReason::Silent);
     running.map(|copy| copy.node).collect()
 }
 
-impl HealthEvidence<'_> {
+impl HealthObservations<'_> {
     pub fn is_reachable(&self, node: NodeId) -> bool {
         self.node_reachability.get(&node) == Some(&Reachability::Reachable)
     }
@@ -135,9 +137,9 @@ impl HealthEvidence<'_> {
         match self.node_reachability.get(&node) {
             None | Some(Reachability::Reachable) => {}
             Some(_) if matches!(state, None | Some(NodeState::Gone)) => {
-                return because(MissingReason::Removed, None);
+                return because(MissingReplicaReason::Removed, None);
             }
-            Some(_) => return because(MissingReason::Unreachable, silent_for),
+            Some(_) => return because(MissingReplicaReason::Unreachable, silent_for),
         }
         let stopped =
             self.heartbeats.get(&node).and_then(|heartbeat| heartbeat.stopped.get(&shard.0));
@@ -145,7 +147,7 @@ impl HealthEvidence<'_> {
             return because(*reason, None);
         }
         let (_, led) = self.led.get(&shard).filter(|(leader, _)| *leader != node)?;
-        missing_reason_from_report(led, node, self.timing)
+        missing_replica_reason(led, node, self.timing)
             .and_then(|(reason, since)| because(reason, since))
     }
 
@@ -155,22 +157,22 @@ impl HealthEvidence<'_> {
             groups.map(|(shard, group)| (shard, self.replica_summary(shard, group))).collect();
         let outages: Vec<ShardOutage> =
             copies.iter().filter_map(|(shard, copies)| self.outage(*shard, copies)).collect();
-        let unreachable = self.diagnoses();
+        let unreachable = self.connection_diagnoses();
         // List stalled nodes first, because a stall is the root cause of the missing replicas and
         // outages that follow from it.
-        let mut problems: Vec<Problem> = self.stalled_nodes().collect();
+        let mut problems: Vec<HealthProblem> = self.stalled_nodes().collect();
         problems.extend(self.outage_problems(&outages, &unreachable));
         // List unconfirmed address changes early. They may be the reason why a node is unreachable,
         // in which case their advice is the most useful.
         problems.extend(self.unconfirmed_claims(|node| self.is_unreachable(node)));
         problems.extend(self.node_problems(&copies, &outages, &unreachable));
-        problems.extend(self.refused_connections(&unreachable));
-        problems.extend(self.credential_risks());
+        problems.extend(self.refused_connection_problems(&unreachable));
+        problems.extend(self.blocking_credential_problems());
         problems.extend(self.second_cluster());
         problems.extend(self.network_problems());
         problems.extend(self.stopping_nodes());
         problems.extend(self.stalled_copies());
-        problems.extend(self.corrupt_records());
+        problems.extend(self.corrupt_record_problems());
         problems.extend(self.differing_replicas());
         problems.extend(self.clock_problems());
         problems.extend(self.slow_disks());
@@ -190,11 +192,11 @@ impl HealthEvidence<'_> {
         // the overall state.
         problems.extend(self.waiting_drains());
         problems.extend(self.unconfirmed_claims(|node| !self.is_unreachable(node)));
-        problems.extend(self.credential_notices());
+        problems.extend(self.credential_warnings());
         let moves = self.topology.groups().filter(|(_, group)| group.running.is_some()).count();
         // A replicated server moves its data and its member list together, so report them as one
         // move.
-        let moves = self.mode().choose(moves, moves.min(1));
+        let moves = self.mode().select_by_mode(moves, moves.min(1));
         let behind = nodes_behind(&copies);
         HealthSummary { state, moves, problems, outages, behind, unreachable }
     }
@@ -207,12 +209,16 @@ impl HealthEvidence<'_> {
 
     /// Returns a problem for each stalled node. That includes unreachable nodes, because a stall
     /// can spread to the thread that sends heartbeats.
-    fn stalled_nodes(&self) -> impl Iterator<Item = Problem> {
+    fn stalled_nodes(&self) -> impl Iterator<Item = HealthProblem> {
         self.heartbeats.keys().filter_map(|&node| {
             let activity = self.stall(node)?;
             let state = if self.is_reachable(node) { "stalled" } else { "stalled when last seen" };
-            let what = format!("{}: {state}, {}", self.node_display_name(node), activity.symptom());
-            Some(Problem { what, action: Some(activity.advice().to_owned()) })
+            let what = format!(
+                "{}: {state}, {}",
+                self.node_display_name(node),
+                activity.stall_description()
+            );
+            Some(HealthProblem { what, action: Some(activity.operator_advice().to_owned()) })
         })
     }
 
@@ -229,10 +235,10 @@ impl HealthEvidence<'_> {
 
     /// Reports groups that are holding an election. They count as a risk, because only a leader
     /// knows whether its followers could take over.
-    fn elections(&self) -> Option<Problem> {
+    fn elections(&self) -> Option<HealthProblem> {
         let groups = self.topology.groups().map(|(shard, _)| shard);
         let electing: Vec<ShardId> = groups.filter(|shard| !self.led.contains_key(shard)).collect();
-        (!electing.is_empty()).then(|| Problem {
+        (!electing.is_empty()).then(|| HealthProblem {
             what: match self.mode() {
                 Mode::Sharded => format!("{} electing a leader", format_shards(&electing)),
                 Mode::Replicated if electing == [META_GROUP] => {
@@ -257,7 +263,11 @@ impl HealthEvidence<'_> {
         Some(ShardOutage { shard: shard.0, reason })
     }
 
-    fn outage_problems(&self, outages: &[ShardOutage], diagnoses: &[Diagnosis]) -> Vec<Problem> {
+    fn outage_problems(
+        &self,
+        outages: &[ShardOutage],
+        diagnoses: &[ConnectionDiagnosis],
+    ) -> Vec<HealthProblem> {
         let of = |reason| {
             let shards = outages.iter().filter(move |outage| outage.reason == reason);
             shards.map(|outage| ShardId(outage.shard)).collect::<Vec<_>>()
@@ -266,19 +276,18 @@ impl HealthEvidence<'_> {
         let leaderless = of(OutageReason::NoLeader);
         let mut problems = Vec::new();
         if !stopped.is_empty() {
-            let down = self.mode().choose("down", "is down");
+            let down = self.mode().select_by_mode("down", "is down");
             let what =
                 format!("{} {down}: a majority of the copies is missing", self.service(&stopped));
-            let advice =
-                self.misconfigured_majority_advice(diagnoses).unwrap_or(LOST_MAJORITY_ADVICE);
-            problems.push(Problem { what, action: Some(advice.to_owned()) });
+            let advice = self.misconfiguration_advice(diagnoses).unwrap_or(LOST_MAJORITY_ADVICE);
+            problems.push(HealthProblem { what, action: Some(advice.to_owned()) });
         }
         if !leaderless.is_empty() {
             let since = leaderless.iter().filter_map(|shard| self.leaderless.get(shard)).max();
             let seconds = since.map_or(0, Duration::as_secs);
             let what = format!("{} without a leader for {seconds} s", self.service(&leaderless));
             let action = "a new leader is elected by itself; if not, see the logs of its nodes";
-            problems.push(Problem { what, action: Some(action.to_owned()) });
+            problems.push(HealthProblem { what, action: Some(action.to_owned()) });
         }
         problems
     }
@@ -288,9 +297,10 @@ impl HealthEvidence<'_> {
         &self,
         copies: &BTreeMap<ShardId, ReplicaSummary>,
         outages: &[ShardOutage],
-        diagnoses: &[Diagnosis],
-    ) -> Vec<Problem> {
-        let mut causes: BTreeMap<(u64, MissingReason), (usize, Option<u64>)> = BTreeMap::new();
+        diagnoses: &[ConnectionDiagnosis],
+    ) -> Vec<HealthProblem> {
+        let mut causes: BTreeMap<(u64, MissingReplicaReason), (usize, Option<u64>)> =
+            BTreeMap::new();
         // The meta group comes last, so that a replicated server reports it only for a node without
         // another problem.
         for (shard, copies) in copies.iter().rev() {
@@ -307,7 +317,7 @@ impl HealthEvidence<'_> {
         // Do not report the unresponsive or lagging replicas of a stalled node. They are a symptom
         // of the stall, which is reported separately.
         causes.retain(|(node, reason), _| {
-            !matches!(reason, MissingReason::Silent | MissingReason::Behind)
+            !matches!(reason, MissingReplicaReason::Silent | MissingReplicaReason::Behind)
                 || self.stall(NodeId(*node)).is_none()
         });
         // Report a full disk even if no replica is missing, because it blocks writes before it
@@ -317,15 +327,15 @@ impl HealthEvidence<'_> {
             .iter()
             .filter(|(node, heartbeat)| heartbeat.disk_full && self.is_reachable(**node))
         {
-            causes.entry((node.0, MissingReason::DiskFull)).or_default();
+            causes.entry((node.0, MissingReplicaReason::DiskFull)).or_default();
         }
         let problem = |((node, reason), (count, seconds))| {
             let problem = self.node_problem(node, reason, (count, seconds), outages);
             match diagnoses
                 .iter()
-                .find(|it| it.node == node && reason == MissingReason::Unreachable)
+                .find(|it| it.node == node && reason == MissingReplicaReason::Unreachable)
             {
-                Some(diagnosis) => self.with_cause(problem, diagnosis, outages),
+                Some(diagnosis) => self.attach_diagnosed_cause(problem, diagnosis, outages),
                 None => problem,
             }
         };
@@ -336,7 +346,10 @@ impl HealthEvidence<'_> {
                 self.node_display_name(*node),
                 heartbeat.backup_problem.as_ref()?
             );
-            Some(Problem { what, action: Some("check the storage of `backup-to`".to_owned()) })
+            Some(HealthProblem {
+                what,
+                action: Some("check the storage of `backup-to`".to_owned()),
+            })
         });
         causes.into_iter().map(problem).chain(of_backups).collect()
     }
@@ -344,14 +357,14 @@ impl HealthEvidence<'_> {
     fn node_problem(
         &self,
         node: u64,
-        reason: MissingReason,
+        reason: MissingReplicaReason,
         (count, seconds): (usize, Option<u64>),
         outages: &[ShardOutage],
-    ) -> Problem {
+    ) -> HealthProblem {
         let name = self.node_display_name(NodeId(node));
         let since = seconds.map_or(String::new(), |seconds| format!(" for {seconds} s"));
         let copies = match count {
-            0 if self.mode() == Mode::Replicated && reason == MissingReason::DiskFull => {
+            0 if self.mode() == Mode::Replicated && reason == MissingReplicaReason::DiskFull => {
                 "writes".to_owned()
             }
             0 if self.mode() == Mode::Replicated => "copy of the member list".to_owned(),
@@ -359,7 +372,7 @@ impl HealthEvidence<'_> {
             _ => format!("{count} copies"),
         };
         let (what, action) = match reason {
-            MissingReason::Unreachable => (
+            MissingReplicaReason::Unreachable => (
                 format!("unreachable{since}, {copies} missing"),
                 match outages {
                     _ if lacks_majority(outages) => {
@@ -370,9 +383,9 @@ impl HealthEvidence<'_> {
                     // Do not suggest removal during an outage, because data that only the lost
                     // nodes hold could not be restored.
                     [_, ..] => {
-                        format!("start it again: {} down because copies are missing", self.mode().choose("shards are", "the server is"))
+                        format!("start it again: {} down because copies are missing", self.mode().select_by_mode("shards are", "the server is"))
                     }
-                    [] if self.corrupt_records().next().is_some() => {
+                    [] if self.corrupt_record_problems().next().is_some() => {
                         "start it again: it may have the only intact copy of a record".to_owned()
                     }
                     [] => format!(
@@ -380,40 +393,40 @@ impl HealthEvidence<'_> {
                     ),
                 },
             ),
-            MissingReason::DiskFull => (
+            MissingReplicaReason::DiskFull => (
                 format!("disk full, {copies} stopped"),
                 "free space on its disk: it goes on by itself".to_owned(),
             ),
-            MissingReason::Corrupt => (
+            MissingReplicaReason::Corrupt => (
                 format!("store corrupt, {copies} stopped"),
                 "start it again when it has ended: it replaces itself".to_owned(),
             ),
-            MissingReason::Removed => self.removed(NodeId(node), &copies),
-            MissingReason::CatchingUp => {
+            MissingReplicaReason::Removed => self.removed(NodeId(node), &copies),
+            MissingReplicaReason::CatchingUp => {
                 (format!("{copies} catching up"), "wait until it has the snapshot".to_owned())
             }
-            MissingReason::Behind => (
+            MissingReplicaReason::Behind => (
                 format!("{copies} behind by {} s or more", seconds.unwrap_or(0)),
                 "stop no other node; if this lasts, check its disk and its network".to_owned(),
             ),
-            MissingReason::Silent => (
+            MissingReplicaReason::Silent => (
                 format!("{copies} silent{since}, though the node is reachable"),
                 "check the network between the nodes, and its log".to_owned(),
             ),
-            MissingReason::Stopped => (format!("{copies} stopped"), "see its log".to_owned()),
+            MissingReplicaReason::Stopped => (format!("{copies} stopped"), "see its log".to_owned()),
         };
-        Problem { what: format!("{name}: {what}"), action: Some(action) }
+        HealthProblem { what: format!("{name}: {what}"), action: Some(action) }
     }
 
     /// Describes a removed node that still has replicas, and the action that resolves this.
     fn removed(&self, node: NodeId, copies: &str) -> (String, String) {
         // Computing the placement is expensive, so skip it when there are enough nodes that no
         // removed node keeps its replicas.
-        let has_few = self.topology.nodes_in(NodeState::Active).len() < MAX_VOTERS;
+        let has_few = self.topology.nodes_in_state(NodeState::Active).len() < MAX_VOTERS;
         let wanted = if has_few { desired_placement(self.topology) } else { BTreeMap::new() };
         let keeps =
             |shard: &ShardId| wanted.get(shard).is_some_and(|voters| voters.contains(&node));
-        let shards = self.topology.groups_of(node).filter(keeps).collect::<Vec<_>>();
+        let shards = self.topology.groups_on_node(node).filter(keeps).collect::<Vec<_>>();
         match shards[..] {
             [] => (
                 format!("removed, {copies} not replaced yet"),
@@ -424,7 +437,7 @@ impl HealthEvidence<'_> {
             [META_GROUP] if self.is_meta_large_enough() => (
                 format!(
                     "removed, and {} keeps its place for another node",
-                    self.mode().choose("the meta group", "the member list")
+                    self.mode().select_by_mode("the meta group", "the member list")
                 ),
                 format!("`aryavarth cluster remove {node} --lost`, or add a node"),
             ),
@@ -437,22 +450,24 @@ impl HealthEvidence<'_> {
 
     /// Returns whether the meta group has enough voters without counting removed nodes.
     fn is_meta_large_enough(&self) -> bool {
-        let active = self.topology.nodes_in(NodeState::Active);
+        let active = self.topology.nodes_in_state(NodeState::Active);
         let group = self.topology.replicas(META_GROUP);
         let required = usize::from(self.topology.required_replicas(META_GROUP).get());
         group.is_some_and(|group| group.voters.intersection(&active).count() >= required)
     }
 
     /// Reports draining nodes that must keep their replicas because too few nodes are active.
-    fn waiting_drains(&self) -> Vec<Problem> {
-        let draining = self.topology.nodes_in(NodeState::Draining);
+    fn waiting_drains(&self) -> Vec<HealthProblem> {
+        let draining = self.topology.nodes_in_state(NodeState::Draining);
         // Return early if possible, because computing the placement is expensive.
-        if draining.is_empty() || self.topology.nodes_in(NodeState::Active).len() >= MAX_VOTERS {
+        if draining.is_empty()
+            || self.topology.nodes_in_state(NodeState::Active).len() >= MAX_VOTERS
+        {
             return Vec::new();
         }
         let kept: BTreeSet<NodeId> =
             desired_placement(self.topology).into_values().flatten().collect();
-        let problem = |node: &NodeId| Problem {
+        let problem = |node: &NodeId| HealthProblem {
             what: format!(
                 "{}: drain waits, no other node can hold its copies",
                 self.node_display_name(*node)
@@ -467,7 +482,7 @@ impl HealthEvidence<'_> {
     fn unconfirmed_claims(
         &self,
         include: impl Fn(NodeId) -> bool,
-    ) -> impl Iterator<Item = Problem> {
+    ) -> impl Iterator<Item = HealthProblem> {
         self.claimants.iter().filter(move |(node, _)| include(**node)).map(|(node, peer)| {
             let fork = "stop it and make a separate cluster of it with `aryavarth cluster fork`";
             let action = match self.is_reachable(*node) {
@@ -478,40 +493,43 @@ impl HealthEvidence<'_> {
                 ),
             };
             let what = format!("a process at {peer} has claimed to be node {node}, and was not accepted");
-            Problem { what, action: Some(action) }
+            HealthProblem { what, action: Some(action) }
         })
     }
 
     /// Reports a single-node cluster whose node has discovered that it was meant to join a
     /// different cluster.
-    fn second_cluster(&self) -> Option<Problem> {
+    fn second_cluster(&self) -> Option<HealthProblem> {
         let is_alone = self.topology.nodes().len() == 1;
         let mut findings = self.heartbeats.values().filter_map(|it| it.second_cluster.clone());
         let action = findings.next().filter(|_| is_alone)?;
-        Some(Problem { what: "clients may find two clusters".to_owned(), action: Some(action) })
+        Some(HealthProblem {
+            what: "clients may find two clusters".to_owned(),
+            action: Some(action),
+        })
     }
 
     /// Returns advice on how to get another active node.
     fn more_nodes_advice(&self) -> String {
-        let mut draining = self.topology.nodes_in(NodeState::Draining).into_iter();
+        let mut draining = self.topology.nodes_in_state(NodeState::Draining).into_iter();
         let running = draining.find(|node| self.is_reachable(*node));
         running.map_or_else(|| ADD_NODE_ADVICE.to_owned(), undrain_advice)
     }
 
     /// Reports nodes on which a new replica is making no progress.
-    fn stalled_copies(&self) -> impl Iterator<Item = Problem> {
+    fn stalled_copies(&self) -> impl Iterator<Item = HealthProblem> {
         let reachable = self.stalled.iter().filter(|(node, _)| self.is_reachable(**node));
         reachable.map(|(node, shard)| {
             let name = self.node_display_name(*node);
             let shard = self.contents(&[*shard]);
             let what = format!("{name}: no progress with a new copy of {shard}");
             let action = "check that the other nodes can connect to its peer address, and its log";
-            Problem { what, action: Some(action.to_owned()) }
+            HealthProblem { what, action: Some(action.to_owned()) }
         })
     }
 
     /// Reports broken links between nodes, and nodes whose large packets are being lost.
-    fn network_problems(&self) -> Vec<Problem> {
+    fn network_problems(&self) -> Vec<HealthProblem> {
         let mut problems = Vec::new();
         let mut cut_links = BTreeSet::new();
         for (&node, heartbeat) in self.heartbeats.iter().filter(|(it, _)| self.is_reachable(**it)) {
@@ -521,14 +539,16 @@ impl HealthEvidence<'_> {
                     self.node_display_name(node),
                     self.does_not_lead()
                 );
-                problems
-                    .push(Problem { what, action: Some("check the MTU of its network".into()) });
+                problems.push(HealthProblem {
+                    what,
+                    action: Some("check the MTU of its network".into()),
+                });
             }
             let others = heartbeat.cut_off_from.iter().copied().map(NodeId);
             let others = others.filter(|other| self.is_reachable(*other));
             cut_links.extend(others.map(|other| (node.min(other), node.max(other))));
         }
-        problems.extend(cut_links.into_iter().take(MAX_NAMED).map(|(one, other)| Problem {
+        problems.extend(cut_links.into_iter().take(MAX_NAMED).map(|(one, other)| HealthProblem {
             what: format!(
                 "{} and {}: unreachable for each other",
                 self.node_display_name(one),
@@ -540,7 +560,7 @@ impl HealthEvidence<'_> {
     }
 
     /// Reports nodes with corrupt records for which no intact copy has been found yet.
-    pub(super) fn corrupt_records(&self) -> impl Iterator<Item = Problem> {
+    pub(super) fn corrupt_record_problems(&self) -> impl Iterator<Item = HealthProblem> {
         let corrupt = self.heartbeats.iter().filter(move |(node, heartbeat)| {
             heartbeat.has_corrupt_records && self.is_reachable(**node)
         });
@@ -549,12 +569,12 @@ impl HealthEvidence<'_> {
                 format!("{}: corrupt records not repaired yet", self.node_display_name(*node));
             let action = "start all nodes, and undrain removed ones; if this lasts, write or \
                           delete the keys that answer IOERR";
-            Problem { what, action: Some(action.to_owned()) }
+            HealthProblem { what, action: Some(action.to_owned()) }
         })
     }
 
     /// Reports the mismatches found by comparing replicas.
-    fn differing_replicas(&self) -> Vec<Problem> {
+    fn differing_replicas(&self) -> Vec<HealthProblem> {
         let mut problems = Vec::new();
         let mut disputed = BTreeSet::new();
         for (node, heartbeat) in self.heartbeats.iter().filter(|(it, _)| self.is_reachable(**it)) {
@@ -574,20 +594,20 @@ impl HealthEvidence<'_> {
                     self.contents(&odd)
                 );
                 let action = "it is being repaired; check its memory and its disk";
-                problems.push(Problem { what, action: Some(action.to_owned()) });
+                problems.push(HealthProblem { what, action: Some(action.to_owned()) });
             }
         }
         if !disputed.is_empty() {
             let shards = self.contents(&Vec::from_iter(disputed));
             let what = format!("{shards}: the copies differ, and no majority agrees");
             let action = "start all nodes; then write or delete the key that their logs name";
-            problems.push(Problem { what, action: Some(action.to_owned()) });
+            problems.push(HealthProblem { what, action: Some(action.to_owned()) });
         }
         problems
     }
 
     /// Reports nodes whose wall clock is wrong.
-    fn clock_problems(&self) -> impl Iterator<Item = Problem> {
+    fn clock_problems(&self) -> impl Iterator<Item = HealthProblem> {
         let wrong = self.heartbeats.iter().filter(move |(node, heartbeat)| {
             heartbeat.clock.is_skewed() && self.is_reachable(**node)
         });
@@ -598,19 +618,19 @@ impl HealthEvidence<'_> {
                 self.node_display_name(*node),
                 self.does_not_lead()
             );
-            Problem { what, action: Some("set its clock right, as with chrony".to_owned()) }
+            HealthProblem { what, action: Some("set its clock right, as with chrony".to_owned()) }
         })
     }
 
     /// Reports nodes that have announced their shutdown but do not count as unreachable yet, so
     /// that a rolling restart waits for them.
-    fn stopping_nodes(&self) -> impl Iterator<Item = Problem> {
+    fn stopping_nodes(&self) -> impl Iterator<Item = HealthProblem> {
         let is_stopping = |(node, heartbeat): &(&NodeId, &&Heartbeat)| {
             heartbeat.leaving
                 && self.is_reachable(**node)
-                && self.topology.groups_of(**node).next().is_some()
+                && self.topology.groups_on_node(**node).next().is_some()
         };
-        let problem = |(node, _): (&NodeId, _)| Problem {
+        let problem = |(node, _): (&NodeId, _)| HealthProblem {
             what: format!("{}: stopping", self.node_display_name(*node)),
             action: None,
         };
@@ -618,7 +638,7 @@ impl HealthEvidence<'_> {
     }
 
     /// Reports nodes whose disk is slow.
-    fn slow_disks(&self) -> impl Iterator<Item = Problem> {
+    fn slow_disks(&self) -> impl Iterator<Item = HealthProblem> {
         let slow = self.heartbeats.iter().filter(move |(node, heartbeat)| {
             heartbeat.slow_sync_ms > 0 && self.is_reachable(**node)
         });
@@ -626,17 +646,17 @@ impl HealthEvidence<'_> {
             let took = heartbeat.slow_sync_ms;
             let what =
                 format!("{}: disk slow, a sync takes {took} ms", self.node_display_name(*node));
-            let action = self.mode().choose(
+            let action = self.mode().select_by_mode(
                 "check its disk; shards move to it only if their leaders are as slow",
                 "check its disk; it takes over only if the leader is as slow",
             );
-            Problem { what, action: Some(action.to_owned()) }
+            HealthProblem { what, action: Some(action.to_owned()) }
         })
     }
 
     /// Reports nodes whose search indexes are not ready to take over another node's queries, so
     /// that a rolling restart waits for them.
-    fn search_problems(&self) -> impl Iterator<Item = Problem> {
+    fn search_problems(&self) -> impl Iterator<Item = HealthProblem> {
         let reachable = || self.heartbeats.iter().filter(|(node, _)| self.is_reachable(**node));
         // Report nothing unless some node is ready, because all nodes build the index at the same
         // time after `FT.CREATE`.
@@ -650,7 +670,7 @@ impl HealthEvidence<'_> {
                 SearchState::Unavailable => ("unavailable", "see its `INFO search` and its log"),
             };
             let what = format!("{}: search indexes {state}", self.node_display_name(*node));
-            Some(Problem { what, action: Some(action.to_owned()) })
+            Some(HealthProblem { what, action: Some(action.to_owned()) })
         })
     }
 
@@ -661,13 +681,13 @@ impl HealthEvidence<'_> {
     }
 
     /// Reports shards that are under-replicated because the cluster has too few nodes.
-    fn node_shortage(&self, copies: &BTreeMap<ShardId, ReplicaSummary>) -> Option<Problem> {
+    fn node_shortage(&self, copies: &BTreeMap<ShardId, ReplicaSummary>) -> Option<HealthProblem> {
         let held = |copies: &ReplicaSummary| copies.live.len() + copies.missing.len();
         let few = copies.values().filter(|copies| held(copies) < copies.wanted);
         let least = few.min_by_key(|copies| held(copies))?;
         let held = held(least);
         let wanted = least.wanted;
-        let active = self.topology.nodes_in(NodeState::Active).len();
+        let active = self.topology.nodes_in_state(NodeState::Active).len();
         let action = (active < wanted).then(|| {
             let advice = self.more_nodes_advice();
             // Only suggest a lower replication factor if no shard would lose a replica. After a
@@ -682,13 +702,13 @@ impl HealthEvidence<'_> {
             }
         });
         let nodes = if active == 1 { "node" } else { "nodes" };
-        let subject = self.mode().choose("shards with", "the server has");
+        let subject = self.mode().select_by_mode("shards with", "the server has");
         let what = format!("{subject} {held} of {wanted} copies, on {active} active {nodes}");
-        Some(Problem { what, action })
+        Some(HealthProblem { what, action })
     }
 
     /// Reports the nodes whose loss would stop shards.
-    fn risks(&self, copies: &BTreeMap<ShardId, ReplicaSummary>) -> Vec<Problem> {
+    fn risks(&self, copies: &BTreeMap<ShardId, ReplicaSummary>) -> Vec<HealthProblem> {
         let mut by_nodes: BTreeMap<&[u64], Vec<ShardId>> = BTreeMap::new();
         let lacking = copies.iter().filter(|(_, copies)| copies.live.len() < copies.wanted);
         for (shard, copies) in lacking.filter(|(_, copies)| !copies.stops_without.is_empty()) {
@@ -701,7 +721,7 @@ impl HealthEvidence<'_> {
                 nodes.join(" or "),
                 self.service(&shards)
             );
-            Problem { what, action: None }
+            HealthProblem { what, action: None }
         };
         by_nodes.into_iter().map(risk).collect()
     }
@@ -728,7 +748,7 @@ impl HealthEvidence<'_> {
     }
 
     fn does_not_lead(&self) -> &'static str {
-        self.mode().choose("leads no shard", "does not lead")
+        self.mode().select_by_mode("leads no shard", "does not lead")
     }
 }
 

@@ -9,8 +9,8 @@ use std::collections::BTreeMap;
 use aryavarth_topology::{NodeId, Reachability};
 
 use crate::certificates::RELOAD;
-use crate::health::assessment::{HealthEvidence, lacks_majority};
-use crate::status::{Diagnosis, Problem, ShardOutage, UnreachableCause};
+use crate::health::assessment::{HealthObservations, lacks_majority};
+use crate::status::{ConnectionDiagnosis, HealthProblem, ShardOutage, UnreachableCause};
 
 /// Maximum number of problems to report about running nodes that reject connections.
 const MAX_REFUSALS: usize = 8;
@@ -31,25 +31,25 @@ enum LastResort {
     Recover,
 }
 
-impl HealthEvidence<'_> {
+impl HealthObservations<'_> {
     /// Returns the most informative connection failure that probes have found for each node.
     ///
     /// Unless a node is unreachable, it is only reported if it is misconfigured or belongs to a
     /// second cluster. Other failures are either transient or concern a removed node whose address
     /// has been reused.
-    pub(super) fn diagnoses(&self) -> Vec<Diagnosis> {
+    pub(super) fn connection_diagnoses(&self) -> Vec<ConnectionDiagnosis> {
         let observers = self.heartbeats.iter().filter(|(node, _)| self.is_reachable(**node));
-        let mut best: BTreeMap<u64, Diagnosis> = BTreeMap::new();
+        let mut best: BTreeMap<u64, ConnectionDiagnosis> = BTreeMap::new();
         for (observer, heartbeat) in observers {
             for (&node, &cause) in &heartbeat.probes {
-                let found = Diagnosis { node, cause, observer: observer.0 };
+                let found = ConnectionDiagnosis { node, cause, observer: observer.0 };
                 let kept = best.entry(node).or_insert(found);
                 if cause < kept.cause {
                     *kept = found;
                 }
             }
         }
-        let counts = |it: &Diagnosis| {
+        let counts = |it: &ConnectionDiagnosis| {
             let is_member = self.topology.node(NodeId(it.node)).is_some();
             let is_lasting =
                 it.cause.is_misconfiguration() || it.cause == UnreachableCause::AnotherCluster;
@@ -64,20 +64,20 @@ impl HealthEvidence<'_> {
 
     /// Adds the diagnosed cause to the problem report for an unreachable node. If starting the node
     /// would not help, the default advice to start it is replaced.
-    pub(super) fn with_cause(
+    pub(super) fn attach_diagnosed_cause(
         &self,
-        problem: Problem,
-        diagnosis: &Diagnosis,
+        problem: HealthProblem,
+        diagnosis: &ConnectionDiagnosis,
         outages: &[ShardOutage],
-    ) -> Problem {
+    ) -> HealthProblem {
         let last_resort = if lacks_majority(outages) {
             LastResort::Recover
-        } else if !outages.is_empty() || self.corrupt_records().next().is_some() {
+        } else if !outages.is_empty() || self.corrupt_record_problems().next().is_some() {
             LastResort::Wait
         } else {
             LastResort::Remove
         };
-        Problem {
+        HealthProblem {
             what: format!("{}; {}", problem.what, describe(diagnosis)),
             action: advise(diagnosis, last_resort).or(problem.action),
         }
@@ -86,19 +86,22 @@ impl HealthEvidence<'_> {
     /// Reports nodes that reject incoming connections but are not marked as unreachable. This
     /// happens if a node's outgoing connections still work, or if it was offline for so long that
     /// it was removed.
-    pub(super) fn refused_connections(&self, diagnoses: &[Diagnosis]) -> Vec<Problem> {
+    pub(super) fn refused_connection_problems(
+        &self,
+        diagnoses: &[ConnectionDiagnosis],
+    ) -> Vec<HealthProblem> {
         let others = diagnoses.iter().filter(|it| !self.is_unreachable(NodeId(it.node)));
         others
             .take(MAX_REFUSALS)
-            .map(|it| problem(&self.node_display_name(NodeId(it.node)), it))
+            .map(|it| diagnosis_to_problem(&self.node_display_name(NodeId(it.node)), it))
             .collect()
     }
 
     /// Returns the advice for a lost majority if only misconfigurations have caused it. A recovery
     /// would then discard acknowledged writes for no reason.
-    pub(super) fn misconfigured_majority_advice(
+    pub(super) fn misconfiguration_advice(
         &self,
-        diagnoses: &[Diagnosis],
+        diagnoses: &[ConnectionDiagnosis],
     ) -> Option<&'static str> {
         let is_misconfigured = |node: NodeId| {
             diagnoses.iter().any(|it| it.node == node.0 && it.cause.is_misconfiguration())
@@ -113,14 +116,14 @@ impl HealthEvidence<'_> {
 /// Converts a diagnosis into a standalone problem. `name` is the node's display name, including its
 /// address. The advice never suggests removal, because the caller does not know whether the node's
 /// data is needed.
-pub(crate) fn problem(name: &str, diagnosis: &Diagnosis) -> Problem {
-    Problem {
+pub(crate) fn diagnosis_to_problem(name: &str, diagnosis: &ConnectionDiagnosis) -> HealthProblem {
+    HealthProblem {
         what: format!("{name}: {}", describe(diagnosis)),
         action: advise(diagnosis, LastResort::Wait),
     }
 }
 
-fn describe(&Diagnosis { cause, observer, .. }: &Diagnosis) -> String {
+fn describe(&ConnectionDiagnosis { cause, observer, .. }: &ConnectionDiagnosis) -> String {
     match cause {
         UnreachableCause::NoCluster => {
             "its process is running, but has an empty data directory and waits for a cluster".into()
@@ -176,8 +179,8 @@ fn describe(&Diagnosis { cause, observer, .. }: &Diagnosis) -> String {
 }
 
 /// Returns the remedy for a cause, or `None` if the node only needs to be started.
-fn advise(diagnosis: &Diagnosis, last_resort: LastResort) -> Option<String> {
-    let &Diagnosis { node, cause, observer } = diagnosis;
+fn advise(diagnosis: &ConnectionDiagnosis, last_resort: LastResort) -> Option<String> {
+    let &ConnectionDiagnosis { node, cause, observer } = diagnosis;
     let remove = format!("`aryavarth cluster remove {node} --lost`");
     let or_give_up = |remedy: &str| match last_resort {
         LastResort::Remove => format!("{remedy}; if it will not come back: {remove}"),

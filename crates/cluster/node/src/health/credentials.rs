@@ -13,35 +13,38 @@ use std::collections::BTreeMap;
 use aryavarth_topology::{NodeId, NodeState};
 
 use crate::certificates::{ExpiringCertificate, RELOAD};
-use crate::health::assessment::HealthEvidence;
-use crate::status::Problem;
+use crate::health::assessment::HealthObservations;
+use crate::status::HealthProblem;
 
 /// Maximum number of certificates or nodes to list in one report.
 const MAX_NAMED: usize = 12;
 
-impl HealthEvidence<'_> {
+impl HealthObservations<'_> {
     /// Returns the problems with credentials that would make a new connection fail.
-    pub(super) fn credential_risks(&self) -> Vec<Problem> {
+    pub(super) fn blocking_credential_problems(&self) -> Vec<HealthProblem> {
         let mut problems = self.certificate_problems(ExpiringCertificate::prevents_connections);
         problems.extend(self.disjoint_secrets());
         problems
     }
 
     /// Returns the credential problems that need attention but do not affect connections yet.
-    pub(super) fn credential_notices(&self) -> Vec<Problem> {
+    pub(super) fn credential_warnings(&self) -> Vec<HealthProblem> {
         let mut problems = self.certificate_problems(|it| !it.prevents_connections());
         problems.extend(self.secret_rotation());
         problems
     }
 
-    fn certificate_problems(&self, include: fn(&ExpiringCertificate) -> bool) -> Vec<Problem> {
+    fn certificate_problems(
+        &self,
+        include: fn(&ExpiringCertificate) -> bool,
+    ) -> Vec<HealthProblem> {
         let reachable = self.heartbeats.iter().filter(|(node, _)| self.is_reachable(**node));
         let certificates = reachable.flat_map(|(node, heartbeat)| {
             heartbeat.certificates.iter().map(move |certificate| (*node, certificate))
         });
         let problem = |(node, certificate): (NodeId, &ExpiringCertificate)| {
-            let problem = certificate.problem();
-            Problem {
+            let problem = certificate.to_problem();
+            HealthProblem {
                 what: format!("{}: {}", self.node_display_name(node), problem.what),
                 ..problem
             }
@@ -57,7 +60,7 @@ impl HealthEvidence<'_> {
     }
 
     /// Reports two groups of nodes that have no secret in common, if there are any.
-    fn disjoint_secrets(&self) -> Option<Problem> {
+    fn disjoint_secrets(&self) -> Option<HealthProblem> {
         let mut groups: BTreeMap<&[u32], Vec<NodeId>> = BTreeMap::new();
         for (node, secrets) in self.secrets() {
             groups.entry(secrets).or_default().push(node);
@@ -66,7 +69,7 @@ impl HealthEvidence<'_> {
             let is_disjoint = |others: &[u32]| !others.iter().any(|it| secrets.contains(it));
             Some((nodes, groups.iter().find(|(others, _)| is_disjoint(others))?.1))
         })?;
-        Some(Problem {
+        Some(HealthProblem {
             what: format!(
                 "no cluster secret of {} is known to {}, so they cannot reconnect",
                 format_nodes(one.min(other)),
@@ -82,17 +85,17 @@ impl HealthEvidence<'_> {
     /// Reports the next step of a rotation while any node has several secrets. The old secret may
     /// be dropped only when every member is known to have the new one, so an unreachable member
     /// delays that step.
-    fn secret_rotation(&self) -> Option<Problem> {
+    fn secret_rotation(&self) -> Option<HealthProblem> {
         let secrets = self.secrets();
         let (model, new) = secrets.iter().find(|(_, secrets)| secrets.len() > 1)?;
         let has_new = |node: &NodeId| secrets.get(node).is_some_and(|it| it.first() == new.first());
         // A removed node may still return while no other node has taken over its replicas.
         let members = self.topology.nodes().filter(|node| {
-            node.state != NodeState::Gone || self.topology.groups_of(node.id).next().is_some()
+            node.state != NodeState::Gone || self.topology.groups_on_node(node.id).next().is_some()
         });
         let pending: Vec<NodeId> = members.map(|node| node.id).filter(|it| !has_new(it)).collect();
         if !pending.is_empty() {
-            return Some(Problem {
+            return Some(HealthProblem {
                 what: format!(
                     "rotation of the cluster secret: the first secret of node {model} is not yet \
                      first on {}",
@@ -106,7 +109,7 @@ impl HealthEvidence<'_> {
         }
         let with_old = secrets.iter().filter(|(_, secrets)| secrets.len() > 1);
         let with_old: Vec<NodeId> = with_old.map(|(node, _)| *node).collect();
-        Some(Problem {
+        Some(HealthProblem {
             what: format!(
                 "rotation of the cluster secret: all nodes have the same first secret, and the old \
                  one is still accepted by {}",

@@ -24,9 +24,9 @@ const MAX_SAMPLE_AGE: Duration = Duration::from_secs(120);
 
 /// The completion times and latencies of the most recent syncs.
 #[derive(Debug, Default)]
-pub(crate) struct DiskSpeed(Mutex<VecDeque<(Instant, Duration)>>);
+pub(crate) struct SyncLatencyTracker(Mutex<VecDeque<(Instant, Duration)>>);
 
-impl DiskSpeed {
+impl SyncLatencyTracker {
     /// Records the duration of a sync.
     pub fn record_sync(&self, now: Instant, took: Duration) {
         let mut syncs = self.0.lock();
@@ -37,7 +37,7 @@ impl DiskSpeed {
     }
 
     /// Returns the median latency of recent syncs if the disk is slow, and `None` otherwise.
-    pub fn slow_sync(&self, now: Instant, timing: Timing) -> Option<Duration> {
+    pub fn slow_sync_latency(&self, now: Instant, timing: Timing) -> Option<Duration> {
         let syncs = self.0.lock();
         let recent =
             syncs.iter().filter(|(at, _)| now.saturating_duration_since(*at) < MAX_SAMPLE_AGE);
@@ -54,20 +54,23 @@ mod tests {
 
     #[test]
     fn a_disk_is_slow_if_most_of_its_last_syncs_were() {
-        let disk = DiskSpeed::default();
+        let disk = SyncLatencyTracker::default();
         let slow = Duration::from_millis(300);
         let now = Instant::now();
         let timing = Timing::default();
         disk.record_sync(now, slow);
         disk.record_sync(now, slow);
-        assert_eq!(disk.slow_sync(now, timing), None, "two may have been slow by chance");
+        assert_eq!(disk.slow_sync_latency(now, timing), None, "two may have been slow by chance");
         disk.record_sync(now, slow);
-        assert_eq!(disk.slow_sync(now, timing), Some(slow));
-        assert_eq!(disk.slow_sync(now, Timing::scaled_to(Duration::from_secs(3))), None);
+        assert_eq!(disk.slow_sync_latency(now, timing), Some(slow));
+        assert_eq!(
+            disk.slow_sync_latency(now, Timing::from_cluster_timeout(Duration::from_secs(3))),
+            None
+        );
         (0..4).for_each(|_| disk.record_sync(now, Duration::from_millis(2)));
-        assert_eq!(disk.slow_sync(now, timing), None);
+        assert_eq!(disk.slow_sync_latency(now, timing), None);
         (0..6).for_each(|_| disk.record_sync(now, slow));
-        assert_eq!(disk.slow_sync(now, timing), Some(slow));
-        assert_eq!(disk.slow_sync(now + MAX_SAMPLE_AGE, timing), None);
+        assert_eq!(disk.slow_sync_latency(now, timing), Some(slow));
+        assert_eq!(disk.slow_sync_latency(now + MAX_SAMPLE_AGE, timing), None);
     }
 }

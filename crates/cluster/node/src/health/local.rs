@@ -13,8 +13,8 @@ use tokio::time::Instant;
 
 use crate::context::NodeContext;
 use crate::error::NodeError;
-use crate::health::disk_speed::DiskSpeed;
-use crate::health::packet_loss::LargePackets;
+use crate::health::disk_speed::SyncLatencyTracker;
+use crate::health::packet_loss::LargePacketStatus;
 use crate::lifetime::ShutdownState;
 use crate::messages::Health;
 use crate::shared_clock::SharedClock;
@@ -31,14 +31,14 @@ pub(crate) struct LocalHealth {
     node: Arc<Node>,
     lifetime: Arc<ShutdownState>,
     shared_clock: Arc<SharedClock>,
-    disk_speed: Arc<DiskSpeed>,
+    disk_speed: Arc<SyncLatencyTracker>,
     watchdog: Arc<Watchdog>,
     /// Number of replicas that have not caught up since startup.
     pub(crate) behind: AtomicUsize,
     pub(crate) is_disk_full: AtomicBool,
     /// The time since which the disk has been continuously full, or `None` if it is not full.
     full_since: Mutex<Option<Instant>>,
-    pub(crate) large_packets: Mutex<LargePackets>,
+    pub(crate) large_packets: Mutex<LargePacketStatus>,
     /// Why the backup of the shards that this node leads is failing or stale.
     pub(crate) backup_problem: Mutex<Option<String>>,
     /// Shards that have elected this node during the current build of its search indexes.
@@ -51,7 +51,7 @@ impl LocalHealth {
         node: &Arc<Node>,
         lifetime: &Arc<ShutdownState>,
         shared_clock: &Arc<SharedClock>,
-        disk_speed: &Arc<DiskSpeed>,
+        disk_speed: &Arc<SyncLatencyTracker>,
         watchdog: Arc<Watchdog>,
     ) -> LocalHealth {
         LocalHealth {
@@ -71,11 +71,11 @@ impl LocalHealth {
     }
 
     /// Returns whether this node is unfit to lead and must hand over its shards.
-    pub(crate) fn is_unfit_to_lead(&self) -> bool {
-        self.shared_clock.reading().is_skewed() || self.loses_large_packets()
+    pub(crate) fn is_ineligible_to_lead(&self) -> bool {
+        self.shared_clock.reading().is_skewed() || self.has_large_packet_loss()
     }
 
-    pub(crate) fn record_elected(&self, shard: ShardId) {
+    pub(crate) fn record_election_win(&self, shard: ShardId) {
         if shard != META_GROUP && !self.context.host.search_state().is_ready() {
             self.elected_while_building.lock().insert(shard);
         }
@@ -84,7 +84,7 @@ impl LocalHealth {
     /// Returns the shards to hand over to a node whose search indexes are ready. Shards that this
     /// node already led before the build are excluded, because all nodes build a new index
     /// concurrently and the first to finish must not receive every shard.
-    pub(crate) fn shards_won_while_indexing(&self) -> BTreeSet<ShardId> {
+    pub(crate) fn shards_led_while_indexing(&self) -> BTreeSet<ShardId> {
         let mut shards = self.elected_while_building.lock();
         if !shards.is_empty() && self.context.host.search_state().is_ready() {
             shards.clear();
@@ -106,7 +106,7 @@ impl LocalHealth {
         Health {
             leaving: self.lifetime.is_leaving(),
             clock_wrong: self.shared_clock.reading().is_skewed(),
-            loses_large_packets: *self.large_packets.lock() != LargePackets::Arrive,
+            loses_large_packets: *self.large_packets.lock() != LargePacketStatus::Arrive,
             disk_full: self.stays_full() && !self.leads_full_group(),
             blocked: blocked
                 .map(|group| group.shard().0)
@@ -114,26 +114,26 @@ impl LocalHealth {
                 .collect(),
             has_stopped_replicas: groups
                 .iter()
-                .any(|group| group.leadership().borrow().role == Role::Stopped),
-            slow_sync_ms: self.slow_sync_ms(),
-            stall: self.watchdog.stall().map(|stall| stall.activity),
+                .any(|group| group.watch_leadership().borrow().role == Role::Stopped),
+            slow_sync_ms: self.slow_sync_latency_ms(),
+            stall: self.watchdog.current_stall().map(|stall| stall.activity),
             search: self.context.host.search_state(),
         }
     }
 
     /// Returns whether a probe has shown that this node's large packets are being lost.
-    pub(crate) fn loses_large_packets(&self) -> bool {
-        *self.large_packets.lock() == LargePackets::Lost
+    pub(crate) fn has_large_packet_loss(&self) -> bool {
+        *self.large_packets.lock() == LargePacketStatus::Lost
     }
 
     /// Returns the median sync latency in milliseconds if the disk is slow, and 0 otherwise.
-    pub(crate) fn slow_sync_ms(&self) -> u64 {
-        let slow = self.disk_speed.slow_sync(Instant::now(), self.context.options.timing);
+    pub(crate) fn slow_sync_latency_ms(&self) -> u64 {
+        let slow = self.disk_speed.slow_sync_latency(Instant::now(), self.context.options.timing);
         slow.map_or(0, |sync| sync.as_millis() as u64)
     }
 
     /// Returns the number of replicas that have not caught up since startup.
-    pub(crate) fn replicas_behind(&self) -> usize {
+    pub(crate) fn lagging_replica_count(&self) -> usize {
         self.behind.load(Ordering::Relaxed)
     }
 
@@ -149,7 +149,7 @@ impl LocalHealth {
             return false;
         }
         let since = *self.full_since.lock().get_or_insert_with(Instant::now);
-        store.room().after_compaction(SpaceClaim::Growth) == 0
+        store.available_space().available_after_compaction(SpaceClaim::Growth) == 0
             || since.elapsed() >= MAX_COMPACTION_WAIT
     }
 
@@ -201,7 +201,7 @@ impl LocalHealth {
         if self.lifetime.is_stopping() {
             return Liveness::Ending;
         }
-        let Some(error) = self.node.failure() else { return Liveness::Running };
+        let Some(error) = self.node.storage_failure() else { return Liveness::Running };
         self.context.host.shutdown(NodeError::DiskFailed(error));
         Liveness::Ending
     }

@@ -29,7 +29,7 @@ const MAX_PEERS: usize = 8;
 
 /// Whether large packets sent by this node reach its peers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum LargePackets {
+pub(crate) enum LargePacketStatus {
     #[default]
     Arrive,
     /// Entries have been lost, but no probe has completed yet. The node does not accept leadership
@@ -79,7 +79,7 @@ impl PacketLossWatcher {
             self.lifetime.sleep_unless_stopping(self.knowledge.timing().scale(INTERVAL)).await;
             let before = *self.health.large_packets.lock();
             let is_well =
-                before == LargePackets::Arrive && !self.knowledge.is_cut_off_from_voters();
+                before == LargePacketStatus::Arrive && !self.knowledge.is_partitioned_from_voters();
             if is_well && !idle.is_due(&self.node, ()) {
                 continue;
             }
@@ -87,15 +87,15 @@ impl PacketLossWatcher {
             let failed: Vec<_> =
                 groups.iter().filter(|it| it.take_commit_failure()).cloned().collect();
             match before {
-                LargePackets::Arrive if !failed.is_empty() => {
-                    *self.health.large_packets.lock() = LargePackets::InDoubt;
+                LargePacketStatus::Arrive if !failed.is_empty() => {
+                    *self.health.large_packets.lock() = LargePacketStatus::InDoubt;
                     peers = self.peers_in(&failed);
                 }
-                LargePackets::Arrive if self.knowledge.is_cut_off_from_voters() => {
+                LargePacketStatus::Arrive if self.knowledge.is_partitioned_from_voters() => {
                     peers = self.peers_in(&groups)
                 }
-                LargePackets::Arrive => continue,
-                LargePackets::InDoubt | LargePackets::Lost => {}
+                LargePacketStatus::Arrive => continue,
+                LargePacketStatus::InDoubt | LargePacketStatus::Lost => {}
             }
             let Some(found) = self.test_all(&peers).await else {
                 // No peer responded, so refresh the list in case they have left the cluster.
@@ -103,7 +103,7 @@ impl PacketLossWatcher {
                 continue;
             };
             *self.health.large_packets.lock() = found;
-            match (before == LargePackets::Lost, found == LargePackets::Lost) {
+            match (before == LargePacketStatus::Lost, found == LargePacketStatus::Lost) {
                 (false, true) => tracing::error!(
                     "large packets to other nodes are lost: check the MTU; this node does not lead until they arrive"
                 ),
@@ -120,7 +120,7 @@ impl PacketLossWatcher {
 
     /// Probes the peers and returns the majority result among those that receive small requests, or
     /// `None` if none does.
-    async fn test_all(&self, peers: &BTreeSet<NodeId>) -> Option<LargePackets> {
+    async fn test_all(&self, peers: &BTreeSet<NodeId>) -> Option<LargePacketStatus> {
         let begin =
             |peer: &NodeId| spawn(test(Arc::clone(&self.node), Arc::clone(&self.peers), *peer));
         let mut results = Vec::new();
@@ -130,8 +130,8 @@ impl PacketLossWatcher {
         let count = |arrived| results.iter().filter(|it| **it == arrived).count();
         match (count(Arrived::OnlySmall), count(Arrived::All)) {
             (0, 0) => None,
-            (only_small, all) if only_small > all => Some(LargePackets::Lost),
-            _ => Some(LargePackets::Arrive),
+            (only_small, all) if only_small > all => Some(LargePacketStatus::Lost),
+            _ => Some(LargePacketStatus::Arrive),
         }
     }
 }
@@ -140,7 +140,7 @@ async fn test(node: Arc<Node>, peers: Arc<Peers>, peer: NodeId) -> Arrived {
     let Ok(address) = peers.address(peer) else { return Arrived::Nothing };
     if node.fetch_identity(&address).await.is_err() {
         Arrived::Nothing
-    } else if node.fetch_identity_padded(&address, LARGE).await.is_err() {
+    } else if node.fetch_identity_with_padding(&address, LARGE).await.is_err() {
         Arrived::OnlySmall
     } else {
         Arrived::All

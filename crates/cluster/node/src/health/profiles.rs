@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use aryavarth_topology::NodeId;
-use aryavarth_topology::shared::ProfileGroup;
+use aryavarth_topology::shared::ConfigProfileGroup;
 
 use crate::host::Host;
 use crate::messages::{PeerRequest, PeerResponse};
 use crate::peers::Peers;
 use crate::status::ClusterStatus;
 use crate::tasks::spawn;
-use crate::timeouts::PROMPT_TIMEOUT;
+use crate::timeouts::QUICK_REQUEST_TIMEOUT;
 
 /// Collects the settings and users of the reachable nodes, grouped by digest. A group is omitted if
 /// its first node does not respond.
@@ -20,7 +20,7 @@ pub(crate) async fn collect(
     host: &Arc<dyn Host>,
     peers: &Arc<Peers>,
     status: &ClusterStatus,
-) -> Vec<ProfileGroup> {
+) -> Vec<ConfigProfileGroup> {
     let own = host.profile_digest();
     let mut by_digest: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
     for node in &status.nodes {
@@ -38,12 +38,19 @@ pub(crate) async fn collect(
     groups
 }
 
-async fn group_of(host: Arc<dyn Host>, peers: Arc<Peers>, nodes: Vec<u64>) -> Option<ProfileGroup> {
-    if nodes.contains(&peers.own_id().0) {
-        return Some(ProfileGroup { nodes, profile: host.profile() });
+async fn group_of(
+    host: Arc<dyn Host>,
+    peers: Arc<Peers>,
+    nodes: Vec<u64>,
+) -> Option<ConfigProfileGroup> {
+    if nodes.contains(&peers.local_node_id().0) {
+        return Some(ConfigProfileGroup { nodes, profile: host.profile() });
     }
-    match peers.send_request(NodeId(*nodes.first()?), &PeerRequest::Profile, PROMPT_TIMEOUT).await {
-        Ok(PeerResponse::Profile(profile)) => Some(ProfileGroup { nodes, profile }),
+    match peers
+        .send_request(NodeId(*nodes.first()?), &PeerRequest::Profile, QUICK_REQUEST_TIMEOUT)
+        .await
+    {
+        Ok(PeerResponse::Profile(profile)) => Some(ConfigProfileGroup { nodes, profile }),
         _ => None,
     }
 }

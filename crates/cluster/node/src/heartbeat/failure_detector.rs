@@ -17,15 +17,15 @@ use aryavarth_topology::{
 };
 use tokio::time::Instant;
 
-use crate::health::assessment::{HealthEvidence, lacks_majority};
+use crate::health::assessment::{HealthObservations, lacks_majority};
 use crate::health::causes;
 use crate::heartbeat::may_rejoin;
 use crate::idle_watch::GroupScan;
 use crate::knowledge::last_seen::leaders;
-use crate::knowledge::{ClusterStateCache, KnownState, is_meta_voter, relay};
+use crate::knowledge::{ClusterStateCache, KnownClusterState, is_meta_voter, relay};
 use crate::meta_group::MetaGroup;
 use crate::status::{
-    ClusterCondition, Diagnosis, HealthSummary, OutageReason, Problem, ShardOutage,
+    ClusterCondition, ConnectionDiagnosis, HealthProblem, HealthSummary, OutageReason, ShardOutage,
 };
 use crate::timeouts::FAILURE_TIMEOUT;
 
@@ -35,7 +35,10 @@ const SUMMARY_TIMEOUT: Timeout = Timeout::from_secs(4);
 
 /// Updates which nodes are reachable, if this node receives their heartbeats. Returns whether
 /// anything changed.
-pub(crate) fn update_reachability(knowledge: &ClusterStateCache, known: &mut KnownState) -> bool {
+pub(crate) fn update_reachability(
+    knowledge: &ClusterStateCache,
+    known: &mut KnownClusterState,
+) -> bool {
     let Some(topology) = known.topology.clone() else { return false };
     if !is_meta_voter(known, knowledge.id()) {
         return false;
@@ -78,10 +81,10 @@ pub(crate) fn update_reachability(knowledge: &ClusterStateCache, known: &mut Kno
 
 /// Recomputes the health summary if this node leads the meta group or has not heard from its
 /// leader.
-pub(crate) fn summarize(knowledge: &ClusterStateCache, meta: &MetaGroup) {
+pub(crate) fn refresh_health_summary(knowledge: &ClusterStateCache, meta: &MetaGroup) {
     let leads = meta.is_local_leader();
     let mut known = knowledge.lock();
-    if known.has_summary_of_leader() && !leads {
+    if known.has_summary_from_leader() && !leads {
         return;
     }
     if known.is_still_healthy() {
@@ -104,19 +107,20 @@ pub(crate) fn summarize(knowledge: &ClusterStateCache, meta: &MetaGroup) {
     };
     let is_well =
         summary.state == ClusterCondition::Ok && summary.moves == 0 && known.leaderless.is_empty();
-    set_summary(knowledge, &mut known, summary);
+    set_health_summary(knowledge, &mut known, summary);
     known.well_at = known.revision().filter(|_| is_well).map(GroupScan::now);
 }
 
 /// Stores and publishes the cluster's health summary if it has changed.
-pub(crate) fn set_summary(
+pub(crate) fn set_health_summary(
     knowledge: &ClusterStateCache,
-    known: &mut KnownState,
+    known: &mut KnownClusterState,
     summary: HealthSummary,
 ) {
     if known.summary != summary {
         let has_begun = lacks_majority(&summary.outages) && !lacks_majority(&known.summary.outages);
-        if has_begun && let Some(Problem { what, action: Some(action) }) = summary.problems.first()
+        if has_begun
+            && let Some(HealthProblem { what, action: Some(action) }) = summary.problems.first()
         {
             tracing::warn!("{what}; {action}");
         }
@@ -126,8 +130,8 @@ pub(crate) fn set_summary(
     }
 }
 
-impl KnownState {
-    pub(crate) fn has_summary_of_leader(&self) -> bool {
+impl KnownClusterState {
+    pub(crate) fn has_summary_from_leader(&self) -> bool {
         self.summarized.is_some_and(|at| at.elapsed() < self.timing.scale(SUMMARY_TIMEOUT))
     }
 
@@ -160,7 +164,7 @@ impl KnownState {
     }
 
     /// Updates the set of new replicas that are making no progress.
-    pub(crate) fn find_stalled_copies(&mut self, topology: &Topology, now: Instant) {
+    pub(crate) fn detect_stalled_replicas(&mut self, topology: &Topology, now: Instant) {
         let mut copies = std::mem::take(&mut self.stalled_copies);
         let answers = |node| self.is_reachable(node);
         copies.check_progress(
@@ -172,11 +176,11 @@ impl KnownState {
         self.stalled_copies = copies;
     }
 
-    fn evidence<'n>(&'n self, topology: &'n Topology, now: Instant) -> HealthEvidence<'n> {
+    fn evidence<'n>(&'n self, topology: &'n Topology, now: Instant) -> HealthObservations<'n> {
         let answers = |node| self.is_reachable(node);
         let silent_for = |node| Some((node, now.duration_since(relay::last_seen_at(self, node)?)));
         let leaderless = self.leaderless.iter();
-        HealthEvidence {
+        HealthObservations {
             topology,
             timing: self.timing,
             heartbeats: relay::heartbeats(self),
@@ -184,7 +188,7 @@ impl KnownState {
             silent_for: topology.nodes().filter_map(|node| silent_for(node.id)).collect(),
             leaderless: leaderless.map(|(shard, at)| (*shard, now.duration_since(*at))).collect(),
             led: leaders(relay::heartbeats(self), answers),
-            stalled: self.stalled_copies.nodes(),
+            stalled: self.stalled_copies.stalled_nodes(),
             claimants: self.claimants.recent_claims(now),
         }
     }
@@ -194,10 +198,10 @@ impl KnownState {
 fn cut_off(topology: &Topology) -> HealthSummary {
     let shards = topology.groups().map(|(shard, _)| shard).filter(|shard| *shard != META_GROUP);
     let outage = |shard: ShardId| ShardOutage { shard: shard.0, reason: OutageReason::NoMajority };
-    let problem = Problem {
+    let problem = HealthProblem {
         what: format!(
             "this node is cut off from the cluster: no {} answers it",
-            topology.mode().choose("voter of the meta group", "voting node")
+            topology.mode().select_by_mode("voter of the meta group", "voting node")
         ),
         action: Some(
             "check its network, and ask another node how the cluster is; if most nodes have lost \
@@ -219,13 +223,13 @@ fn cut_off(topology: &Topology) -> HealthSummary {
 fn with_own_probes(
     mut summary: HealthSummary,
     myself: NodeId,
-    known: &KnownState,
+    known: &KnownClusterState,
 ) -> HealthSummary {
     for (node, cause) in &known.probes {
         let Some(member) = known.topology.as_ref().and_then(|it| it.node(*node)) else { continue };
-        let diagnosis = Diagnosis { node: node.0, cause: *cause, observer: myself.0 };
+        let diagnosis = ConnectionDiagnosis { node: node.0, cause: *cause, observer: myself.0 };
         let name = format!("node {node} ({})", member.client);
-        summary.problems.push(causes::problem(&name, &diagnosis));
+        summary.problems.push(causes::diagnosis_to_problem(&name, &diagnosis));
         summary.unreachable.push(diagnosis);
     }
     summary
@@ -233,7 +237,7 @@ fn with_own_probes(
 
 /// Logs which nodes became unreachable, and which are back.
 fn log_changes(
-    known: &KnownState,
+    known: &KnownClusterState,
     topology: &Topology,
     node_reachability: &BTreeMap<NodeId, Reachability>,
 ) {
@@ -246,7 +250,7 @@ fn log_changes(
         let address = topology.node(*node).map(|node| node.peer.to_string()).unwrap_or_default();
         let silent = known
             .last_seen
-            .seen_times(*node)
+            .last_seen_and_online_since(*node)
             .map_or(known.timing.scale(FAILURE_TIMEOUT), |(last, _)| last.elapsed());
         let mut heartbeats = known.last_seen.heartbeats();
         let has_stopped = heartbeats.any(|(from, heartbeat)| from == *node && heartbeat.leaving);
@@ -261,7 +265,7 @@ fn log_changes(
             }
             // Do not log a newly joined node as having come back.
             (_, Reachability::Reachable) => {
-                let away = known.last_seen.last_absence(*node).filter(|away| !away.is_zero());
+                let away = known.last_seen.last_downtime(*node).filter(|away| !away.is_zero());
                 let Some(away) = away else { continue };
                 tracing::info!("node {node} ({address}) is back after {away:.1?}");
             }

@@ -30,11 +30,11 @@ mod survey;
 use aryavarth_topology::{NodeId, ShardId, Topology, is_retained_as_voter};
 
 use crate::knowledge::redundancy::Redundancy;
-use crate::knowledge::{KnownState, is_meta_voter, is_removed};
+use crate::knowledge::{KnownClusterState, is_meta_voter, is_removed};
 use crate::messages::{LeaderReport, ViewDigests};
 
 impl ViewDigests {
-    fn of(known: &KnownState) -> ViewDigests {
+    fn of(known: &KnownClusterState) -> ViewDigests {
         let mix =
             |hash: u64, it: u64| (hash.rotate_left(29) ^ it).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         let terms = known.leaders.iter().map(|(shard, it)| it.0 << u16::BITS | u64::from(shard.0));
@@ -53,7 +53,7 @@ fn leads_a_move(topology: Option<&Topology>, reports: &[LeaderReport]) -> bool {
 /// is returned if the node still stores keys and a shard is down, because a recovery may need those
 /// keys.
 fn removal_notice(
-    known: &KnownState,
+    known: &KnownClusterState,
     myself: NodeId,
     node: NodeId,
     has_keys: bool,
@@ -76,16 +76,21 @@ fn removal_notice(
 
 /// Returns whether a removed node may rejoin because no other node could take over its replicas.
 pub(crate) fn may_rejoin(topology: &Topology, node: NodeId) -> bool {
-    topology.corruption(node).is_none() && is_retained_as_voter(topology, node)
+    topology.corruption_state(node).is_none() && is_retained_as_voter(topology, node)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::knowledge::redundancy::tests::{REMOVED, report, three_node_state};
+    use crate::knowledge::redundancy::tests::{REMOVED, new_leader_report, three_node_state};
 
     fn notice(caught_up: &[u64], keys: u64) -> Option<String> {
-        removal_notice(&three_node_state(&report(caught_up)), NodeId(1), REMOVED, keys > 0)
+        removal_notice(
+            &three_node_state(&new_leader_report(caught_up)),
+            NodeId(1),
+            REMOVED,
+            keys > 0,
+        )
     }
 
     #[test]
@@ -98,7 +103,7 @@ mod tests {
 
     #[test]
     fn only_a_voter_of_the_meta_group_ends_a_node_and_only_a_removed_one() {
-        let known = three_node_state(&report(&[1, 2, 3]));
+        let known = three_node_state(&new_leader_report(&[1, 2, 3]));
         let voter = NodeId(1);
         let member = NodeId(2);
         let newcomer = NodeId(5);

@@ -19,7 +19,7 @@ use crate::membership::claims;
 use crate::messages::addresses::ClaimVerdict;
 use crate::messages::{PeerRequest, PeerResponse};
 use crate::tasks::spawn;
-use crate::timeouts::PROMPT_TIMEOUT;
+use crate::timeouts::QUICK_REQUEST_TIMEOUT;
 
 /// A process to which this node announces its identity and current address.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -57,9 +57,9 @@ impl MovedNodeFinder {
 
     /// Starts looking for other nodes at the `join` addresses if no voter responds or the topology
     /// does not contain this node's current address yet. Returns immediately.
-    pub(crate) fn search_if_needed(self: &Arc<Self>) {
-        if self.service.knowledge.is_cut_off_from_voters()
-            || self.service.addresses.own_claim().has_moved
+    pub(crate) fn start_discovery_if_needed(self: &Arc<Self>) {
+        if self.service.knowledge.is_partitioned_from_voters()
+            || self.service.addresses.local_address_claim().has_moved
         {
             self.contacts.iter().for_each(|contact| self.start(Target::Contact(contact.clone())));
         }
@@ -68,7 +68,7 @@ impl MovedNodeFinder {
     /// Sends an address claim to a member that has rejected this node's address. Returns
     /// immediately.
     pub(crate) fn send_address_claim(self: &Arc<Self>, member: NodeId) {
-        if let Some(address) = self.service.node.roster().address(member) {
+        if let Some(address) = self.service.node.peer_registry().address(member) {
             self.start(Target::Member(address));
         }
     }
@@ -93,8 +93,10 @@ impl MovedNodeFinder {
             if let Some(ClaimVerdict::Accepted(member)) = self.claim_at(&address.to_string()).await
                 && service.addresses.accept_contact(member)
                 && let member = NodeId(member.node)
-                && let Ok(PeerResponse::News(news)) =
-                    service.peers.send_request(member, &PeerRequest::Overview, PROMPT_TIMEOUT).await
+                && let Ok(PeerResponse::News(news)) = service
+                    .peers
+                    .send_request(member, &PeerRequest::Overview, QUICK_REQUEST_TIMEOUT)
+                    .await
             {
                 receiver::apply_heartbeat_response(service, member, *news);
             }
@@ -105,14 +107,14 @@ impl MovedNodeFinder {
     async fn claim_at(&self, address: &str) -> Option<ClaimVerdict> {
         let context = &self.service.context;
         let node = self.service.knowledge.id();
-        let claim = self.service.addresses.own_claim();
+        let claim = self.service.addresses.local_address_claim();
         let verdict = claims::submit_claim(&context.options, Some(node), claim, address).await?;
         match &verdict {
             ClaimVerdict::Accepted(_) => {}
             // Another process is running with this node's identity. Shut down only if the cluster
             // is not responding to us, because otherwise the other process may be the one that runs
             // on a copied directory.
-            ClaimVerdict::Duplicate { running_at } if self.service.knowledge.is_cut_off_from_voters() => {
+            ClaimVerdict::Duplicate { running_at } if self.service.knowledge.is_partitioned_from_voters() => {
                 let running_at = running_at.clone();
                 let directory = context.options.data_dir.directory().to_owned();
                 context.host.shutdown(NodeError::Copied { node, running_at, directory });

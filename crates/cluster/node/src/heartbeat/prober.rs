@@ -52,7 +52,7 @@ impl PeerProber {
             if lifetime.is_stopping() {
                 return;
             }
-            for foreign in node.roster().take_foreign_nodes() {
+            for foreign in node.peer_registry().take_foreign_cluster_nodes() {
                 self.record(foreign, Some(UnreachableCause::AnotherCluster));
             }
             let suspects = self.suspects();
@@ -65,7 +65,7 @@ impl PeerProber {
     /// Returns the nodes to probe. A node stays among them until a probe succeeds.
     fn suspects(&self) -> BTreeMap<NodeId, Suspicion> {
         let knowledge = &self.service.knowledge;
-        let is_cut_off = knowledge.is_cut_off_from_voters();
+        let is_cut_off = knowledge.is_partitioned_from_voters();
         let known = knowledge.lock();
         let Some(topology) = known.topology.as_deref() else { return BTreeMap::new() };
         let mut unconfirmed: Vec<NodeId> = known.probes.keys().copied().collect();
@@ -76,12 +76,12 @@ impl PeerProber {
         if is_meta_voter(&known, knowledge.id()) {
             // These nodes send heartbeats, but entries or snapshots do not reach them.
             unconfirmed.extend(known.summary.behind.iter().copied().map(NodeId));
-            unconfirmed.extend(known.stalled_copies.nodes().into_keys());
+            unconfirmed.extend(known.stalled_copies.stalled_nodes().into_keys());
         } else if is_cut_off {
             silent.extend(topology.replicas(META_GROUP).into_iter().flat_map(|it| &it.voters));
         }
         let is_needed = |node: NodeId| {
-            let has_copies = || topology.groups_of(node).next().is_some();
+            let has_copies = || topology.groups_on_node(node).next().is_some();
             topology.node(node).is_some_and(|it| it.state != NodeState::Gone || has_copies())
         };
         let unconfirmed = unconfirmed.into_iter().map(|node| (node, Suspicion::Unconfirmed));
@@ -92,9 +92,9 @@ impl PeerProber {
     }
 
     async fn probe(&self, node: NodeId, suspicion: Suspicion) {
-        let Some(address) = self.service.node.roster().address(node) else { return };
+        let Some(address) = self.service.node.peer_registry().address(node) else { return };
         let timeout = self.service.knowledge.timing().scale(FAILURE_TIMEOUT);
-        let failure = self.service.node.diagnose(node, &address, timeout).await;
+        let failure = self.service.node.diagnose_connection(node, &address, timeout).await;
         let silence = (suspicion == Suspicion::Silent).then_some(UnreachableCause::NoHeartbeats);
         self.record(node, failure.or(silence));
     }

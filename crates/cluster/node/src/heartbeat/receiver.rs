@@ -10,7 +10,7 @@ use crate::error::NodeError;
 use crate::heartbeat::service::HeartbeatService;
 use crate::heartbeat::{failure_detector, leads_a_move, removal_notice};
 use crate::knowledge::last_seen::HeartbeatOutcome;
-use crate::knowledge::{KnownState, is_meta_voter, relay};
+use crate::knowledge::{KnownClusterState, is_meta_voter, relay};
 use crate::messages::addresses::{AddressClaim, ClaimVerdict};
 use crate::messages::{Heartbeat, HeartbeatResponse, ViewDigests};
 use crate::timeouts::FAILURE_TIMEOUT;
@@ -79,7 +79,7 @@ pub(crate) fn receive_heartbeat(
                 let mut log_positions = service.rollback.positions();
                 log_positions.record_synced(from, run, synced);
                 if !may_be_outdated {
-                    synced_before = log_positions.synced_before_run(from, run);
+                    synced_before = log_positions.last_synced_before_restart(from, run);
                 }
             }
             service.knowledge.record_leaders(leaders);
@@ -90,7 +90,7 @@ pub(crate) fn receive_heartbeat(
                 // The sender runs an older build, whose requests do not state its address, so no
                 // address claim was checked. Use the new address immediately, without waiting for
                 // the topology to record it.
-                service.node.roster().set_address(from, peer);
+                service.node.peer_registry().set_address(from, peer);
             }
             if is_urgent || (is_awaited && service.meta.is_local_leader()) {
                 service.meta.reconcile_now.notify_one();
@@ -111,7 +111,7 @@ pub(crate) fn receive_heartbeat(
     }
     let mut news = HeartbeatResponse { synced_before, ..news(service, epoch, digests, end) };
     let known = service.knowledge.lock();
-    news.led_as_in = known.last_seen.reports_heartbeat_number(from, run);
+    news.led_as_in = known.last_seen.last_report_sequence(from, run);
     if is_served && !is_urgent && !is_meta_voter(&known, from) {
         news.pause_ms =
             u16::try_from(service.knowledge.timing().scale(PAUSE).as_millis()).unwrap_or(u16::MAX);
@@ -155,7 +155,7 @@ fn news(
             .map(|(node, reachability)| (node.0, (*reachability).into()))
             .collect(),
         places: peer_addresses(service, &known),
-        sentinels: service.context.views.sentinels.report(known.topology.as_deref()),
+        sentinels: service.context.views.sentinels.known_addresses(known.topology.as_deref()),
         clock: service.shared_clock.reading(),
         summary: leads_meta.then(|| known.summary.clone()),
         end,
@@ -165,7 +165,7 @@ fn news(
 
 /// Returns the peer addresses of this node and of recently moved nodes. The topology cannot record
 /// new addresses until a majority of nodes have found each other.
-fn peer_addresses(service: &HeartbeatService, known: &KnownState) -> Vec<(u64, String)> {
+fn peer_addresses(service: &HeartbeatService, known: &KnownClusterState) -> Vec<(u64, String)> {
     let now = Instant::now();
     let noted = |node| known.topology.as_ref()?.node(node).map(|node| node.peer.to_string());
     let counts = |node: NodeId, heartbeat: &Heartbeat| {
@@ -194,7 +194,7 @@ fn record_peer_addresses(service: &HeartbeatService, from: NodeId, places: Vec<(
             )
         };
         if node == from || node != service.knowledge.id() && !is_seen() {
-            service.node.roster().set_address(node, address);
+            service.node.peer_registry().set_address(node, address);
         }
     }
 }
@@ -219,7 +219,7 @@ pub(crate) async fn receive_claim(
 }
 
 /// Returns everything that this node knows about all nodes of the cluster.
-pub(crate) fn overview(service: &HeartbeatService) -> HeartbeatResponse {
+pub(crate) fn cluster_overview(service: &HeartbeatService) -> HeartbeatResponse {
     let mut news = news(service, 0, None, None);
     let known = service.knowledge.lock();
     let heartbeats = relay::heartbeats(&known);
@@ -227,7 +227,7 @@ pub(crate) fn overview(service: &HeartbeatService) -> HeartbeatResponse {
     let silent_ms = |node: &NodeId| Some((node.0, millis(relay::last_seen_at(&known, *node)?)));
     news.silent_ms = heartbeats.keys().filter_map(silent_ms).collect();
     news.heartbeats = heartbeats.into_iter().map(|(node, it)| (node.0, it.clone())).collect();
-    let stalled = known.stalled_copies.nodes().into_iter();
+    let stalled = known.stalled_copies.stalled_nodes().into_iter();
     news.stalled = stalled.map(|(node, shard)| (node.0, shard.0)).collect();
     let claimants = known.claimants.recent_claims(Instant::now()).into_iter();
     news.claimants = claimants.map(|(node, peer)| (node.0, peer)).collect();
@@ -262,16 +262,16 @@ pub(crate) fn apply_heartbeat_response(
     let mut known = service.knowledge.lock();
     if let Some(summary) = news.summary {
         known.summarized = Some(Instant::now());
-        failure_detector::set_summary(&service.knowledge, &mut known, summary);
+        failure_detector::set_health_summary(&service.knowledge, &mut known, summary);
     }
     if is_meta_voter(&known, from) {
         known.answered = Some(Instant::now());
         // Only non-voters adopt the reported state, because a voter runs its own failure detector.
         if !is_meta_voter(&known, service.knowledge.id()) {
             if let Some(summary) = news.relayed_summary {
-                failure_detector::set_summary(&service.knowledge, &mut known, summary);
+                failure_detector::set_health_summary(&service.knowledge, &mut known, summary);
             }
-            service.context.views.sentinels.merge_report(&news.sentinels);
+            service.context.views.sentinels.merge_addresses(&news.sentinels);
             let node_reachability = news.node_reachability.into_iter();
             let node_reachability: BTreeMap<_, _> = node_reachability
                 .map(|(node, reachability)| (NodeId(node), reachability.into()))

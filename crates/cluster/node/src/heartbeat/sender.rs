@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::{KvStore, Stats};
-use aryavarth_base::blocking::in_place;
+use aryavarth_base::blocking::run_blocking_in_place;
 use aryavarth_replication::{Error, PeerRejection, Timeout};
 use aryavarth_topology::{
     CHANGES, Database, ELEMENTS, META_GROUP, NodeId, NodeState, Topology, Zone,
@@ -16,15 +16,15 @@ use tokio::time::Instant;
 use crate::error::NodeError;
 use crate::heartbeat::moved_nodes::MovedNodeFinder;
 use crate::heartbeat::service::HeartbeatService;
-use crate::heartbeat::survey::{self, GroupSurvey};
+use crate::heartbeat::survey::{self, LocalGroupReports};
 use crate::heartbeat::{failure_detector, receiver};
 use crate::idle_watch::IdleScanTracker;
 use crate::knowledge::{is_meta_voter, relay};
 use crate::messages::{Health, Heartbeat, PeerRequest, PeerResponse, ViewDigests};
-use crate::shared_clock::{ClockComparison, ClockDemand};
-use crate::status::MissingReason;
+use crate::shared_clock::{ClockSyncOutcome, ClockSyncUrgency};
+use crate::status::MissingReplicaReason;
 use crate::tasks::{join_tasks, spawn};
-use crate::timeouts::{FAILURE_TIMEOUT, PROMPT_TIMEOUT};
+use crate::timeouts::{FAILURE_TIMEOUT, QUICK_REQUEST_TIMEOUT};
 
 /// The normal interval between heartbeats. A shorter one applies while a group led by this node is
 /// being moved.
@@ -51,7 +51,7 @@ struct CachedStats {
 
 impl CachedStats {
     fn read(store: &KvStore) -> CachedStats {
-        CachedStats { taken: Instant::now(), stats: in_place(|| store.stats()) }
+        CachedStats { taken: Instant::now(), stats: run_blocking_in_place(|| store.stats()) }
     }
 }
 
@@ -78,13 +78,13 @@ impl HeartbeatSender {
     pub(crate) async fn run(self) {
         let mut figures = CachedStats::read(&self.service.context.store);
         let mut idle = IdleScanTracker::default();
-        let mut survey = Arc::<GroupSurvey>::default();
+        let mut survey = Arc::<LocalGroupReports>::default();
         while !self.service.lifetime.is_stopping() {
             if figures.taken.elapsed() > STATS_REFRESH_INTERVAL {
                 figures = CachedStats::read(&self.service.context.store);
             }
             let topology = self.service.knowledge.topology();
-            self.finder.search_if_needed();
+            self.finder.start_discovery_if_needed();
             compare_clocks(&self.service, topology.as_deref());
             let inputs = (
                 topology.as_ref().map(|it| it.epoch()),
@@ -93,14 +93,14 @@ impl HeartbeatSender {
                 self.service.reports.nodes_in_backoff(),
             );
             if idle.is_due(&self.service.node, inputs) || survey.leads_a_move {
-                let newer = GroupSurvey::collect(&self.service, topology.as_deref());
-                if !survey.is_confirmed_by(&newer) {
+                let newer = LocalGroupReports::collect(&self.service, topology.as_deref());
+                if !survey.is_equivalent_to(&newer) {
                     survey = Arc::new(newer);
                 }
             }
             let heartbeat = self.heartbeat(topology.as_deref(), &figures.stats, &survey);
             self.record_own(heartbeat.clone(), &survey);
-            failure_detector::summarize(&self.service.knowledge, &self.service.meta);
+            failure_detector::refresh_health_summary(&self.service.knowledge, &self.service.meta);
             for node in heartbeat_targets(&self.service, topology.as_deref()) {
                 // Keep at most one heartbeat in flight per node, each in its own task, so that a
                 // hung node does not delay the others.
@@ -129,10 +129,10 @@ impl HeartbeatSender {
         }
     }
 
-    fn record_own(&self, heartbeat: Heartbeat, survey: &GroupSurvey) {
+    fn record_own(&self, heartbeat: Heartbeat, survey: &LocalGroupReports) {
         let id = self.service.knowledge.id();
         let heartbeat = survey.attach_reports(heartbeat, id);
-        let carrier = survey::reports_heartbeat_number(&heartbeat);
+        let carrier = survey::last_report_sequence(&heartbeat);
         survey.record_response(
             id,
             carrier,
@@ -145,7 +145,7 @@ impl HeartbeatSender {
         &self,
         topology: Option<&Topology>,
         stats: &Stats,
-        survey: &GroupSurvey,
+        survey: &LocalGroupReports,
     ) -> Heartbeat {
         let options = &self.service.context.options;
         let Health { leaving, disk_full, blocked, slow_sync_ms, stall, search, .. } =
@@ -154,7 +154,7 @@ impl HeartbeatSender {
         let id = self.service.knowledge.id();
         let overdue = relay::overdue_nodes(&known, id);
         let cut_off_from = relay::indirectly_seen_nodes(&known);
-        let lacks_summary = !known.has_summary_of_leader() && !is_meta_voter(&known, id);
+        let lacks_summary = !known.has_summary_from_leader() && !is_meta_voter(&known, id);
         let digests = Some(ViewDigests::of(&known));
         let recently = known.timing.scale(FAILURE_TIMEOUT) / 2;
         let reaches_meta_leader = known.summarized.is_some_and(|at| at.elapsed() < recently);
@@ -163,7 +163,7 @@ impl HeartbeatSender {
         drop(known);
         Heartbeat {
             run: self.service.heartbeats.run,
-            number: self.service.heartbeats.next_number(),
+            number: self.service.heartbeats.next_sequence_number(),
             leaving,
             client: options.client.to_string(),
             peer: options.peer.to_string(),
@@ -176,13 +176,13 @@ impl HeartbeatSender {
             led: Vec::new(),
             led_as_in: None,
             blocked,
-            differences: self.service.differences.by_shard(),
-            has_corrupt_records: self.service.corruption.counts().has_unrepaired(),
+            differences: self.service.differences.divergence_by_shard(),
+            has_corrupt_records: self.service.corruption.repair_counts().has_unrepaired_records(),
             disk_full,
             slow_sync_ms,
             stall,
             search,
-            loses_large_packets: self.service.health.loses_large_packets(),
+            loses_large_packets: self.service.health.has_large_packet_loss(),
             overdue,
             cut_off_from,
             probes,
@@ -220,14 +220,14 @@ impl HeartbeatSender {
     }
 
     /// Returns the replicas on this node that have stopped, each with the reason.
-    fn stopped_replicas(&self, survey: &GroupSurvey) -> BTreeMap<u16, MissingReason> {
+    fn stopped_replicas(&self, survey: &LocalGroupReports) -> BTreeMap<u16, MissingReplicaReason> {
         let reason = match (
             self.service.health.is_disk_full(),
-            self.service.corruption.waits_to_be_replaced(),
+            self.service.corruption.is_awaiting_replacement(),
         ) {
-            (true, _) => MissingReason::DiskFull,
-            (_, true) => MissingReason::Corrupt,
-            _ => MissingReason::Stopped,
+            (true, _) => MissingReplicaReason::DiskFull,
+            (_, true) => MissingReplicaReason::Corrupt,
+            _ => MissingReplicaReason::Stopped,
         };
         survey.stopped.iter().map(|shard| (shard.0, reason)).collect()
     }
@@ -244,11 +244,12 @@ impl HeartbeatSender {
     }
 
     /// Returns the estimated number of client keys on this node.
-    fn keys_of_clients(&self, survey: &GroupSurvey) -> u64 {
+    fn keys_of_clients(&self, survey: &LocalGroupReports) -> u64 {
         let store = &self.service.context.store;
-        let keyspaces = store.estimated_keyspaces().into_iter();
+        let keyspaces = store.keyspaces_with_estimated_len().into_iter();
         let keyspaces = keyspaces.filter(|it| ![ELEMENTS.name, CHANGES.name].contains(&&*it.name));
-        let keyspaces = keyspaces.filter(|it| Database::staged_with_name(&it.name).is_none());
+        let keyspaces =
+            keyspaces.filter(|it| Database::from_staged_keyspace_name(&it.name).is_none());
         let keys: u64 = keyspaces.map(|keyspace| keyspace.len).sum();
         keys.saturating_sub(survey.own_keys)
     }
@@ -266,7 +267,7 @@ pub(crate) async fn announce_leaving(service: &Arc<HeartbeatService>) {
         .find(|(node, _)| *node == service.knowledge.id())
         .map(|(_, p)| p.clone());
     let Some(last) = own else { return };
-    let number = service.heartbeats.next_number();
+    let number = service.heartbeats.next_sequence_number();
     let heartbeat = Heartbeat {
         number,
         leaving: true,
@@ -291,15 +292,15 @@ async fn send_heartbeat(
     finder: Arc<MovedNodeFinder>,
     node: NodeId,
     heartbeat: Heartbeat,
-    survey: Arc<GroupSurvey>,
+    survey: Arc<LocalGroupReports>,
     under_way: Arc<Mutex<BTreeSet<NodeId>>>,
 ) {
     let heartbeat = survey.attach_reports(heartbeat, node);
-    let carrier = survey::reports_heartbeat_number(&heartbeat);
+    let carrier = survey::last_report_sequence(&heartbeat);
     let asked = Instant::now();
     let answer = service
         .peers
-        .send_request(node, &PeerRequest::Heartbeat(Box::new(heartbeat)), PROMPT_TIMEOUT)
+        .send_request(node, &PeerRequest::Heartbeat(Box::new(heartbeat)), QUICK_REQUEST_TIMEOUT)
         .await;
     let mut pause = Duration::ZERO;
     match answer {
@@ -334,7 +335,7 @@ fn heartbeat_targets(service: &HeartbeatService, topology: Option<&Topology>) ->
     let Some(topology) = topology else { return Vec::new() };
     let mut nodes: BTreeSet<NodeId> =
         topology.replicas(META_GROUP).into_iter().flat_map(|group| group.replica_nodes()).collect();
-    if service.knowledge.is_isolated() || service.shared_clock.is_overdue() {
+    if service.knowledge.is_isolated() || service.shared_clock.is_sync_overdue() {
         let there = topology.nodes().filter(|node| node.state != NodeState::Gone);
         nodes.extend(there.map(|node| node.id));
     }
@@ -349,11 +350,11 @@ fn compare_clocks(service: &HeartbeatService, topology: Option<&Topology>) {
     let nodes = topology.nodes().filter(|node| node.state != NodeState::Gone);
     let members: Vec<NodeId> = nodes.map(|node| node.id).collect();
     let demand = if service.clocks.is_waiting_for_clock() {
-        ClockDemand::Waiting
+        ClockSyncUrgency::Waiting
     } else {
-        ClockDemand::None
+        ClockSyncUrgency::None
     };
-    if service.shared_clock.sync_with_peers(&members, demand) == ClockComparison::Reset {
+    if service.shared_clock.sync_with_peers(&members, demand) == ClockSyncOutcome::Reset {
         service.clocks.invalidate_all_takeovers();
     }
 }

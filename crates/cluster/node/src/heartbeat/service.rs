@@ -12,11 +12,11 @@ use crate::corruption::CorruptionReports;
 use crate::health::local::LocalHealth;
 use crate::knowledge::ClusterStateCache;
 use crate::leadership::reports::LeaderReports;
-use crate::leadership::time_marks::TimeMarks;
+use crate::leadership::time_marks::ExpiryTimeMarks;
 use crate::lifetime::ShutdownState;
-use crate::membership::addresses::AddressGuard;
+use crate::membership::addresses::PeerAddressValidator;
 use crate::meta_group::MetaGroup;
-use crate::own_heartbeats::Heartbeats;
+use crate::own_heartbeats::OutgoingHeartbeatState;
 use crate::peers::Peers;
 use crate::recovery::service::RecoveryService;
 use crate::repair::differences::DivergenceTracker;
@@ -31,14 +31,14 @@ pub(crate) struct HeartbeatService {
     pub(super) lifetime: Arc<ShutdownState>,
     pub(super) knowledge: Arc<ClusterStateCache>,
     pub(super) peers: Arc<Peers>,
-    pub(super) addresses: Arc<AddressGuard>,
+    pub(super) addresses: Arc<PeerAddressValidator>,
     pub(super) meta: Arc<MetaGroup>,
-    pub(super) heartbeats: Arc<Heartbeats>,
+    pub(super) heartbeats: Arc<OutgoingHeartbeatState>,
     pub(super) shared_clock: Arc<SharedClock>,
     pub(super) health: Arc<LocalHealth>,
     pub(super) corruption: Arc<CorruptionReports>,
     pub(super) usages: Arc<Mutex<Usages>>,
-    pub(super) clocks: Arc<TimeMarks>,
+    pub(super) clocks: Arc<ExpiryTimeMarks>,
     pub(super) reports: Arc<LeaderReports>,
     pub(super) differences: Arc<DivergenceTracker>,
     pub(super) rollback: Arc<RollbackDetector>,
@@ -49,7 +49,7 @@ pub(crate) struct HeartbeatService {
 impl HeartbeatService {
     pub(crate) fn new(
         base: &BaseComponents,
-        clocks: &Arc<TimeMarks>,
+        clocks: &Arc<ExpiryTimeMarks>,
         reports: &Arc<LeaderReports>,
         differences: &Arc<DivergenceTracker>,
         rollback: &Arc<RollbackDetector>,

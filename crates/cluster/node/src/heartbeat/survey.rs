@@ -13,10 +13,10 @@ use parking_lot::Mutex;
 use crate::heartbeat::leads_a_move;
 use crate::heartbeat::service::HeartbeatService;
 use crate::messages::{Heartbeat, HeartbeatResponse, LeaderReport};
-use crate::reserved::{TOPOLOGY, keys_of};
+use crate::reserved::{TOPOLOGY, reserved_keys_for_shard};
 
 #[derive(Default)]
-pub(super) struct GroupSurvey {
+pub(super) struct LocalGroupReports {
     led: Vec<LeaderReport>,
     pub leads_a_move: bool,
     pub stopped: Vec<ShardId>,
@@ -26,17 +26,17 @@ pub(super) struct GroupSurvey {
     delivered: Mutex<BTreeMap<NodeId, u64>>,
 }
 
-impl GroupSurvey {
-    pub fn collect(service: &HeartbeatService, topology: Option<&Topology>) -> GroupSurvey {
+impl LocalGroupReports {
+    pub fn collect(service: &HeartbeatService, topology: Option<&Topology>) -> LocalGroupReports {
         let groups = service.node.groups();
         let led: Vec<_> =
             groups.iter().filter_map(|group| service.reports.for_group(group)).collect();
         let stopped =
-            groups.iter().filter(|group| group.leadership().borrow().role == Role::Stopped);
+            groups.iter().filter(|group| group.watch_leadership().borrow().role == Role::Stopped);
         // Count a key that cannot be read as present.
         let is_here = |key: &[u8]| service.context.store.contains(key).unwrap_or(true);
-        let own = groups.iter().flat_map(|group| keys_of(group.shard()));
-        GroupSurvey {
+        let own = groups.iter().flat_map(|group| reserved_keys_for_shard(group.shard()));
+        LocalGroupReports {
             leads_a_move: leads_a_move(topology, &led),
             led,
             stopped: stopped.map(|group| group.shard()).collect(),
@@ -48,7 +48,7 @@ impl GroupSurvey {
     /// Returns whether the `newer` survey contains no new information. If so, this survey is kept
     /// and its reports need not be sent again. Always returns false while replicas are being moved,
     /// because the reconciler is woken by arriving reports.
-    pub fn is_confirmed_by(&self, newer: &GroupSurvey) -> bool {
+    pub fn is_equivalent_to(&self, newer: &LocalGroupReports) -> bool {
         !self.leads_a_move
             && !newer.leads_a_move
             && self.led == newer.led
@@ -76,6 +76,6 @@ impl GroupSurvey {
 
 /// Returns the number of the heartbeat that carries the group reports for `heartbeat`, which may be
 /// an earlier one.
-pub(super) fn reports_heartbeat_number(heartbeat: &Heartbeat) -> u64 {
+pub(super) fn last_report_sequence(heartbeat: &Heartbeat) -> u64 {
     heartbeat.led_as_in.unwrap_or(heartbeat.number)
 }

@@ -30,7 +30,7 @@ const HEARTBEATS_TO_PROVE_ALIVE: u32 = 2;
 
 /// The last heartbeat of each node.
 #[derive(Debug, Default)]
-pub struct LastSeen {
+pub struct HeartbeatTracker {
     nodes: BTreeMap<NodeId, NodeRecord>,
     /// The newest known membership of each group, identified by the leader's term and the
     /// configuration's log index. Leaders of different terms may report different indexes for the
@@ -83,7 +83,7 @@ pub enum HeartbeatOutcome {
     Impostor,
 }
 
-impl LastSeen {
+impl HeartbeatTracker {
     /// Records a heartbeat. A node that is silent for `gap` counts as offline.
     pub fn record_heartbeat(
         &mut self,
@@ -156,7 +156,7 @@ impl LastSeen {
 
     /// Returns the number of the heartbeat whose group reports are stored for process `run` of
     /// `node`.
-    pub fn reports_heartbeat_number(&self, node: NodeId, run: u64) -> Option<u64> {
+    pub fn last_report_sequence(&self, node: NodeId, run: u64) -> Option<u64> {
         self.nodes.get(&node).filter(|record| record.heartbeat.run == run)?.led_as_in
     }
 
@@ -202,12 +202,12 @@ impl LastSeen {
 
     /// Returns when `node` was last seen, and when its current uninterrupted series of heartbeats
     /// began.
-    pub fn seen_times(&self, node: NodeId) -> Option<(Instant, Instant)> {
+    pub fn last_seen_and_online_since(&self, node: NodeId) -> Option<(Instant, Instant)> {
         self.nodes.get(&node).map(|record| (record.at, record.since))
     }
 
     /// Returns how long `node` was silent before it last came back.
-    pub fn last_absence(&self, node: NodeId) -> Option<Duration> {
+    pub fn last_downtime(&self, node: NodeId) -> Option<Duration> {
         self.nodes.get(&node).map(|record| record.away)
     }
 
@@ -337,7 +337,7 @@ mod tests {
 
     /// Records heartbeats half a second apart, each given as a run id and a sequence number.
     fn receive(heartbeats: &[(u64, u64)]) -> Vec<HeartbeatOutcome> {
-        let mut last_seen = LastSeen::default();
+        let mut last_seen = HeartbeatTracker::default();
         let start = Instant::now();
         let at = |index: usize| start + Duration::from_millis(500) * u32::try_from(index).unwrap();
         let taken = heartbeats.iter().enumerate();
@@ -353,7 +353,7 @@ mod tests {
         let changes_revision = |caught_up: &[u64], change: fn(&mut LeaderReport)| {
             let caught_up = caught_up.iter().copied().collect();
             let mut led = LeaderReport { voters: [4, 5].into(), caught_up, ..Default::default() };
-            let mut last_seen = LastSeen::default();
+            let mut last_seen = HeartbeatTracker::default();
             for number in 1..=2 {
                 let heartbeat = Heartbeat { led: vec![led.clone()], ..heartbeat(1, number) };
                 last_seen.record_heartbeat(NODE, heartbeat, Instant::now(), GAP);
@@ -374,7 +374,7 @@ mod tests {
     #[test]
     fn a_new_problem_changes_the_revision_without_new_reports() {
         let revision_after = |change: fn(&mut Heartbeat)| {
-            let mut last_seen = LastSeen::default();
+            let mut last_seen = HeartbeatTracker::default();
             let mut next = Heartbeat { led_as_in: Some(1), ..heartbeat(1, 2) };
             change(&mut next);
             last_seen.record_heartbeat(NODE, heartbeat(1, 1), Instant::now(), GAP);
@@ -414,7 +414,7 @@ mod tests {
 
     #[test]
     fn a_restart_is_distinguished_from_a_copy_once_the_first_process_goes_on() {
-        let mut last_seen = LastSeen::default();
+        let mut last_seen = HeartbeatTracker::default();
         let start = Instant::now();
         last_seen.record_heartbeat(NODE, heartbeat(1, 1), start, GAP);
         last_seen.record_heartbeat(NODE, heartbeat(2, 1), start + GAP / 2, GAP);
@@ -428,15 +428,18 @@ mod tests {
 
     #[test]
     fn a_silent_node_is_unreachable_until_its_next_heartbeat() {
-        let mut last_seen = LastSeen::default();
+        let mut last_seen = HeartbeatTracker::default();
         let start = Instant::now();
         last_seen.record_heartbeat(NODE, heartbeat(1, 1), start, GAP);
         assert_eq!(last_seen.reachability(NODE, start + GAP / 2, GAP), Reachability::Reachable);
         assert_eq!(last_seen.reachability(NODE, start + GAP, GAP), Reachability::Unreachable);
         last_seen.record_heartbeat(NODE, heartbeat(1, 2), start + GAP, GAP);
-        assert_eq!(last_seen.seen_times(NODE), Some((start + GAP, start + GAP)));
+        assert_eq!(last_seen.last_seen_and_online_since(NODE), Some((start + GAP, start + GAP)));
         last_seen.record_heartbeat(NODE, heartbeat(1, 3), start + GAP * 3 / 2, GAP);
-        assert_eq!(last_seen.seen_times(NODE), Some((start + GAP * 3 / 2, start + GAP)));
+        assert_eq!(
+            last_seen.last_seen_and_online_since(NODE),
+            Some((start + GAP * 3 / 2, start + GAP))
+        );
     }
 
     #[test]
@@ -448,9 +451,9 @@ mod tests {
             voters: voters.iter().copied().collect(),
             ..LeaderReport::default()
         };
-        let mut last_seen = LastSeen::default();
+        let mut last_seen = HeartbeatTracker::default();
         let start = Instant::now();
-        let say = |last_seen: &mut LastSeen, number, led| {
+        let say = |last_seen: &mut HeartbeatTracker, number, led| {
             let heartbeat = Heartbeat { led: vec![led], ..heartbeat(1, number) };
             last_seen.record_heartbeat(NODE, heartbeat, start, GAP);
             let heartbeats = last_seen.heartbeats().flat_map(|(_, heartbeat)| &heartbeat.led);

@@ -35,8 +35,8 @@ use tokio::time::Instant;
 
 use crate::idle_watch::GroupScan;
 use crate::knowledge::claimants::PendingAddressClaims;
-use crate::knowledge::last_seen::LastSeen;
-use crate::knowledge::stalled_copies::StalledCopies;
+use crate::knowledge::last_seen::HeartbeatTracker;
+use crate::knowledge::stalled_copies::StalledReplicaTracker;
 use crate::messages::Heartbeat;
 use crate::status::{HealthSummary, UnreachableCause};
 use crate::timeouts::FAILURE_TIMEOUT;
@@ -45,12 +45,12 @@ use crate::view::{ClusterView, ViewPublisher};
 /// If no voter of the meta group has responded for this long, heartbeats are sent to all nodes.
 const ALL_ASKED_AFTER: Timeout = Timeout::from_secs(4);
 
-/// Guards this node's knowledge of the cluster (see [`KnownState`]) and publishes changes to it.
+/// Guards this node's knowledge of the cluster (see [`KnownClusterState`]) and publishes changes to it.
 pub(crate) struct ClusterStateCache {
     id: NodeId,
     timing: Timing,
     views: Arc<ViewPublisher>,
-    known: Mutex<KnownState>,
+    known: Mutex<KnownClusterState>,
     /// The epoch of the known topology.
     pub epoch: watch::Sender<u64>,
     /// The time at which this node started, before which it cannot have received any heartbeats.
@@ -58,7 +58,7 @@ pub(crate) struct ClusterStateCache {
 }
 
 #[derive(Default)]
-pub(crate) struct KnownState {
+pub(crate) struct KnownClusterState {
     pub timing: Timing,
     pub topology: Option<Arc<Topology>>,
     /// When this node learned of each node.
@@ -69,7 +69,7 @@ pub(crate) struct KnownState {
     /// Nodes without a recent heartbeat. They still count as reachable for a short time after this
     /// node starts.
     pub silent_nodes: BTreeSet<NodeId>,
-    pub last_seen: LastSeen,
+    pub last_seen: HeartbeatTracker,
     pub claimants: PendingAddressClaims,
     /// Why this node, which is alone in its cluster, appears to belong to another cluster.
     pub second_cluster: Option<String>,
@@ -82,32 +82,32 @@ pub(crate) struct KnownState {
     /// The shards that have no leader, each with the time since which it has had none.
     pub leaderless: BTreeMap<ShardId, Instant>,
     /// New replicas that are making no progress. Only the leader of the meta group tracks them.
-    pub stalled_copies: StalledCopies,
+    pub stalled_copies: StalledReplicaTracker,
     /// The current summary of the cluster's health.
     pub summary: HealthSummary,
     /// When the leader of the meta group last sent the summary.
     pub summarized: Option<Instant>,
     /// The revision of the inputs from which `leaderless` was computed.
-    pub leaderless_from: Option<Revision>,
+    pub leaderless_from: Option<StateRevision>,
     /// The inputs and time of this node's last summary, if that summary found the cluster healthy.
-    pub well_at: Option<GroupScan<Revision>>,
+    pub well_at: Option<GroupScan<StateRevision>>,
 }
 
 /// A cache key that stays the same as long as the topology, the leader reports and the set of
 /// reachable nodes are unchanged.
 #[derive(PartialEq, Eq)]
-pub(crate) struct Revision {
+pub(crate) struct StateRevision {
     epoch: u64,
     reports: u64,
     nodes: BTreeMap<NodeId, Reachability>,
 }
 
-impl KnownState {
+impl KnownClusterState {
     /// Returns the current revision of the cluster state. Returns `None` while heartbeats are being
     /// relayed, because changes in those are not tracked.
-    pub(crate) fn revision(&self) -> Option<Revision> {
+    pub(crate) fn revision(&self) -> Option<StateRevision> {
         let epoch = self.topology.as_ref()?.epoch().0;
-        self.relayed.is_empty().then(|| Revision {
+        self.relayed.is_empty().then(|| StateRevision {
             epoch,
             reports: self.last_seen.revision(),
             nodes: self.node_reachability.clone(),
@@ -125,7 +125,7 @@ impl ClusterStateCache {
             id,
             timing,
             views: Arc::clone(views),
-            known: Mutex::new(KnownState { timing, ..KnownState::default() }),
+            known: Mutex::new(KnownClusterState { timing, ..KnownClusterState::default() }),
             epoch: watch::Sender::default(),
             since: Instant::now(),
         }
@@ -149,7 +149,7 @@ impl ClusterStateCache {
         self.timing
     }
 
-    pub(crate) fn lock(&self) -> MutexGuard<'_, KnownState> {
+    pub(crate) fn lock(&self) -> MutexGuard<'_, KnownClusterState> {
         self.known.lock()
     }
 
@@ -182,12 +182,12 @@ impl ClusterStateCache {
     }
 
     /// Wakes the requests that wait for a leader.
-    pub(crate) fn announce_route_change(&self) {
-        self.views.announce_route_change();
+    pub(crate) fn notify_route_change(&self) {
+        self.views.notify_route_change();
     }
 
     /// Publishes the current cluster state as the view used to serve clients.
-    pub(crate) fn publish(&self, known: &KnownState) {
+    pub(crate) fn publish(&self, known: &KnownClusterState) {
         self.views.publish(ClusterView {
             myself: Some(self.id()),
             topology: known.topology.clone(),
@@ -205,7 +205,7 @@ impl ClusterStateCache {
 
     /// Returns whether the meta group has voters on other nodes and none of them has responded for
     /// a while.
-    pub(crate) fn is_cut_off_from_voters(&self) -> bool {
+    pub(crate) fn is_partitioned_from_voters(&self) -> bool {
         let topology = self.topology();
         let meta = topology.as_ref().and_then(|topology| topology.replicas(META_GROUP));
         self.is_isolated()
@@ -213,7 +213,7 @@ impl ClusterStateCache {
     }
 }
 
-pub(crate) fn is_meta_voter(known: &KnownState, node: NodeId) -> bool {
+pub(crate) fn is_meta_voter(known: &KnownClusterState, node: NodeId) -> bool {
     let group = known.topology.as_ref().and_then(|topology| topology.replicas(META_GROUP));
     group.is_some_and(|group| group.voters.contains(&node))
 }

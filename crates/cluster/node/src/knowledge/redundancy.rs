@@ -6,7 +6,7 @@ use std::time::Duration;
 use aryavarth_topology::{META_GROUP, NodeId, NodeSet, ShardId, Topology, group_name};
 
 use crate::knowledge::last_seen::leaders;
-use crate::knowledge::{KnownState, relay};
+use crate::knowledge::{KnownClusterState, relay};
 use crate::messages::LeaderReport;
 use crate::timeouts::FAILURE_TIMEOUT;
 
@@ -20,10 +20,10 @@ pub(crate) enum Redundancy {
     Complete,
 }
 
-impl KnownState {
+impl KnownClusterState {
     /// Returns the voters whose replica is corrupt, is not responding to its leader, or has only
     /// part of a snapshot.
-    pub(crate) fn broken_voters(&self, topology: &Topology, led: &LeaderReport) -> NodeSet {
+    pub(crate) fn unhealthy_voters(&self, topology: &Topology, led: &LeaderReport) -> NodeSet {
         let is_recent = |ms: &u64| Duration::from_millis(*ms) < self.timing.scale(FAILURE_TIMEOUT);
         // A voter that has been silent only briefly may still be dead, because every new leader
         // restarts the timer that measures the silence.
@@ -34,12 +34,14 @@ impl KnownState {
                     && !led.snapshots.contains_key(node)
         };
         let voters = led.voters.iter().copied().map(NodeId);
-        voters.filter(|node| !follows(&node.0) || topology.corruption(*node).is_some()).collect()
+        voters
+            .filter(|node| !follows(&node.0) || topology.corruption_state(*node).is_some())
+            .collect()
     }
 
     /// Returns the number of reachable voters in a group whose replicas are working.
     pub(crate) fn healthy_replica_count(&self, topology: &Topology, led: &LeaderReport) -> usize {
-        let broken = self.broken_voters(topology, led);
+        let broken = self.unhealthy_voters(topology, led);
         let voters = led.voters.iter().copied().map(NodeId);
         voters.filter(|node| self.is_reachable(*node) && !broken.contains(node)).count()
     }
@@ -66,14 +68,14 @@ impl KnownState {
 }
 
 /// Returns a shard whose only replica is on `node`, if there is one.
-pub(crate) fn shard_with_only_replica_on(topology: &Topology, node: NodeId) -> Option<ShardId> {
+pub(crate) fn find_sole_replica_shard(topology: &Topology, node: NodeId) -> Option<ShardId> {
     let mut groups = topology.groups();
     groups.find(|(_, group)| group.voters.contains(&node) && group.voters.len() == 1).map(|g| g.0)
 }
 
 /// Returns the message explaining that `node` cannot be removed because it has the only replica of
 /// `shard`.
-pub(crate) fn only_replica_message(node: NodeId, shard: ShardId) -> String {
+pub(crate) fn sole_replica_error_message(node: NodeId, shard: ShardId) -> String {
     format!(
         "node {node} has the only replica of {}, so it cannot be rebuilt: restore a backup, or save \
          what is intact (`aryavarth verify`, `aryavarth export --skip-damaged`)",
@@ -106,7 +108,7 @@ pub(crate) mod tests {
 
     /// Returns the report of a new leader with three voters, of which only those in `caught_up`
     /// have responded.
-    pub(crate) fn report(caught_up: &[u64]) -> LeaderReport {
+    pub(crate) fn new_leader_report(caught_up: &[u64]) -> LeaderReport {
         let lag = |node: u64| (node, if caught_up.contains(&node) { 0 } else { LAST + 1 });
         LeaderReport {
             voters: [1, 2, 3].into(),
@@ -120,7 +122,7 @@ pub(crate) mod tests {
 
     /// Returns a cluster state with three reachable nodes, in which node 1 bootstrapped both groups
     /// and reports `led` for each.
-    pub(crate) fn three_node_state(led: &LeaderReport) -> KnownState {
+    pub(crate) fn three_node_state(led: &LeaderReport) -> KnownClusterState {
         let shards = ShardCount::new(1).unwrap();
         let factor = ReplicationFactor::Three;
         let mut topology = Topology::bootstrap(ClusterId(7), shards, factor, new_node(1));
@@ -128,10 +130,10 @@ pub(crate) mod tests {
             topology.apply(&TopologyChange::AddNode(new_node(id))).unwrap();
         }
         topology.apply(&TopologyChange::RemoveNode { node: REMOVED }).unwrap();
-        let mut known = KnownState {
+        let mut known = KnownClusterState {
             topology: Some(Arc::new(topology)),
             node_reachability: (1..=3).map(|id| (NodeId(id), Reachability::Reachable)).collect(),
-            ..KnownState::default()
+            ..KnownClusterState::default()
         };
         let led = (0..=1).map(|shard| LeaderReport { shard, ..led.clone() }).collect();
         let heartbeat = Heartbeat { led, ..Heartbeat::default() };
@@ -146,13 +148,13 @@ pub(crate) mod tests {
 
     #[test]
     fn a_copy_works_only_once_it_has_answered_the_current_leader() {
-        assert_eq!(working(&report(&[1, 2, 3])), 3);
-        assert_eq!(working(&report(&[1, 2])), 2);
+        assert_eq!(working(&new_leader_report(&[1, 2, 3])), 3);
+        assert_eq!(working(&new_leader_report(&[1, 2])), 2);
     }
 
     #[test]
     fn a_copy_that_is_behind_works_unless_it_is_silent_or_gets_a_snapshot() {
-        let behind = || LeaderReport { lag: [(3, LAST)].into(), ..report(&[1, 2]) };
+        let behind = || LeaderReport { lag: [(3, LAST)].into(), ..new_leader_report(&[1, 2]) };
         assert_eq!(working(&behind()), 3);
         assert_eq!(working(&LeaderReport { silence_ms: [(3, 60_000)].into(), ..behind() }), 2);
         assert_eq!(working(&LeaderReport { snapshots: [(3, 1)].into(), ..behind() }), 2);

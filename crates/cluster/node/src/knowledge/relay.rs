@@ -16,13 +16,13 @@ use std::time::Duration;
 use aryavarth_topology::NodeId;
 use tokio::time::Instant;
 
-use crate::knowledge::{KnownState, is_meta_voter};
+use crate::knowledge::{KnownClusterState, is_meta_voter};
 use crate::messages::{Heartbeat, HeartbeatResponse};
 use crate::timeouts::FAILURE_TIMEOUT;
 
 /// Returns the nodes whose heartbeats this node asks other voters to relay. It starts asking before
 /// those nodes count as unreachable.
-pub(crate) fn overdue_nodes(known: &KnownState, myself: NodeId) -> BTreeSet<u64> {
+pub(crate) fn overdue_nodes(known: &KnownClusterState, myself: NodeId) -> BTreeSet<u64> {
     let now = Instant::now();
     let gap = known.timing.scale(FAILURE_TIMEOUT) / 2;
     let topology = known.topology.iter().filter(|_| is_meta_voter(known, myself));
@@ -34,13 +34,17 @@ pub(crate) fn overdue_nodes(known: &KnownState, myself: NodeId) -> BTreeSet<u64>
 
 /// Returns the nodes that are known to be running although their heartbeats do not reach this node
 /// directly.
-pub(crate) fn indirectly_seen_nodes(known: &KnownState) -> BTreeSet<u64> {
+pub(crate) fn indirectly_seen_nodes(known: &KnownClusterState) -> BTreeSet<u64> {
     let silent = known.silent_nodes.iter().filter(|node| was_seen_recently(known, **node));
     silent.map(|node| node.0).collect()
 }
 
 /// Returns whether `voter` reports that it is not receiving heartbeats from `node`.
-pub(crate) fn misses_heartbeats(known: &KnownState, voter: NodeId, node: NodeId) -> bool {
+pub(crate) fn is_missing_heartbeats(
+    known: &KnownClusterState,
+    voter: NodeId,
+    node: NodeId,
+) -> bool {
     let gap = known.timing.scale(FAILURE_TIMEOUT);
     let heartbeat = known.last_seen.recent_heartbeat(voter, Instant::now(), gap);
     heartbeat.is_some_and(|heartbeat| heartbeat.cut_off_from.contains(&node.0))
@@ -48,7 +52,7 @@ pub(crate) fn misses_heartbeats(known: &KnownState, voter: NodeId, node: NodeId)
 
 /// Adds the recent heartbeats of the `overdue` nodes to a response.
 pub(crate) fn attach_relayed_heartbeats(
-    known: &KnownState,
+    known: &KnownClusterState,
     overdue: &BTreeSet<u64>,
     news: &mut HeartbeatResponse,
 ) {
@@ -56,7 +60,9 @@ pub(crate) fn attach_relayed_heartbeats(
     let gap = known.timing.scale(FAILURE_TIMEOUT) / 2;
     for node in overdue.iter().copied().map(NodeId) {
         let recent = known.last_seen.recent_heartbeat(node, now, gap);
-        if let Some((heartbeat, (at, _))) = recent.zip(known.last_seen.seen_times(node)) {
+        if let Some((heartbeat, (at, _))) =
+            recent.zip(known.last_seen.last_seen_and_online_since(node))
+        {
             news.heartbeats.push((node.0, heartbeat.clone()));
             news.silent_ms.push((node.0, (now - at).as_millis() as u64));
         }
@@ -64,7 +70,10 @@ pub(crate) fn attach_relayed_heartbeats(
 }
 
 /// Extracts and stores the relayed heartbeats in a response.
-pub(crate) fn store_relayed_heartbeats(known: &mut KnownState, news: &mut HeartbeatResponse) {
+pub(crate) fn store_relayed_heartbeats(
+    known: &mut KnownClusterState,
+    news: &mut HeartbeatResponse,
+) {
     for ((node, heartbeat), (_, age)) in news.heartbeats.drain(..).zip(&news.silent_ms) {
         let at = Instant::now().checked_sub(Duration::from_millis(*age));
         let is_newer = |at: &Instant| known.relayed.get(&NodeId(node)).is_none_or(|it| it.1 < *at);
@@ -72,26 +81,26 @@ pub(crate) fn store_relayed_heartbeats(known: &mut KnownState, news: &mut Heartb
             known.relayed.insert(NodeId(node), (heartbeat, at));
         }
     }
-    let KnownState { relayed, topology, last_seen, .. } = known;
+    let KnownClusterState { relayed, topology, last_seen, .. } = known;
     relayed.retain(|node, (_, at)| {
         topology.as_ref().is_some_and(|topology| topology.node(*node).is_some())
-            && last_seen.seen_times(*node).is_none_or(|(direct, _)| direct < *at)
+            && last_seen.last_seen_and_online_since(*node).is_none_or(|(direct, _)| direct < *at)
     });
 }
 
 /// Returns the last known time at which any voter received a heartbeat from `node`.
-pub(crate) fn last_seen_at(known: &KnownState, node: NodeId) -> Option<Instant> {
-    let direct = known.last_seen.seen_times(node).map(|(at, _)| at);
+pub(crate) fn last_seen_at(known: &KnownClusterState, node: NodeId) -> Option<Instant> {
+    let direct = known.last_seen.last_seen_and_online_since(node).map(|(at, _)| at);
     direct.max(known.relayed.get(&node).map(|(_, at)| *at))
 }
 
 /// Returns whether any voter has recently received a heartbeat from `node`.
-pub(crate) fn was_seen_recently(known: &KnownState, node: NodeId) -> bool {
+pub(crate) fn was_seen_recently(known: &KnownClusterState, node: NodeId) -> bool {
     last_seen_at(known, node).is_some_and(|at| at.elapsed() < known.timing.scale(FAILURE_TIMEOUT))
 }
 
 /// Returns the newest heartbeat of each node, whether received directly or relayed.
-pub(crate) fn heartbeats(known: &KnownState) -> BTreeMap<NodeId, &Heartbeat> {
+pub(crate) fn heartbeats(known: &KnownClusterState) -> BTreeMap<NodeId, &Heartbeat> {
     let newer = known.relayed.iter().filter(|(node, it)| last_seen_at(known, **node) == Some(it.1));
     known.last_seen.heartbeats().chain(newer.map(|(node, it)| (*node, &it.0))).collect()
 }

@@ -28,7 +28,7 @@ const BUSY_TIMEOUT: Duration = Duration::from_secs(300);
 const PENALTY: Duration = Duration::from_secs(60);
 
 #[derive(Debug, Default)]
-pub(crate) struct StalledCopies {
+pub(crate) struct StalledReplicaTracker {
     /// The progress of each new replica, and the time at which it last changed.
     watched: BTreeMap<(ShardId, NodeId), (CopyState, Instant)>,
     /// For each node, the shard whose new replica stalled and the time at which this was detected.
@@ -44,7 +44,7 @@ struct CopyState {
     snapshot_bytes: Option<u64>,
 }
 
-impl StalledCopies {
+impl StalledReplicaTracker {
     /// Checks every new replica for progress since the previous call.
     pub fn check_progress(
         &mut self,
@@ -104,7 +104,7 @@ impl StalledCopies {
     }
 
     /// Returns the nodes whose most recent new replica stalled, each with the affected shard.
-    pub fn nodes(&self) -> BTreeMap<NodeId, ShardId> {
+    pub fn stalled_nodes(&self) -> BTreeMap<NodeId, ShardId> {
         self.found.iter().map(|(node, (shard, _))| (*node, *shard)).collect()
     }
 }
@@ -152,7 +152,7 @@ mod tests {
     fn a_copy_without_progress_excludes_its_node_for_a_while() {
         let topology = moving();
         let begun = Instant::now();
-        let mut copies = StalledCopies::default();
+        let mut copies = StalledReplicaTracker::default();
         let mut look = |seconds: u64, report: &LeaderReport| {
             let now = begun + Duration::from_secs(seconds);
             copies.check_progress(
@@ -161,7 +161,10 @@ mod tests {
                 Timing::default(),
                 now,
             );
-            (copies.excluded_nodes(now).contains(&NEW), copies.nodes().get(&NEW) == Some(&SHARD))
+            (
+                copies.excluded_nodes(now).contains(&NEW),
+                copies.stalled_nodes().get(&NEW) == Some(&SHARD),
+            )
         };
         let silent = LeaderReport { last: Some(9), ..LeaderReport::default() };
         let sending = LeaderReport { snapshots: BTreeMap::from([(2, 1 << 20)]), ..silent.clone() };

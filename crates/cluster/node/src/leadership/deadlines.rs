@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use aryavarth::{DeadlineWatcher, KvStore, UnixMillis};
-use aryavarth_topology::{ShardId, Slot, Slots};
+use aryavarth_topology::{ShardId, Slot, SlotOwners};
 use parking_lot::Mutex;
 
 use crate::local_shards::LocalShards;
@@ -36,9 +36,9 @@ const SECONDS_IN_USE: u64 = 3;
 /// a time mark that covers it or stopped serving.
 const SECONDS_KEPT: u64 = 15;
 
-/// The upcoming expiry deadlines in a store, as of the last [`update`](Deadlines::update).
+/// The upcoming expiry deadlines in a store, as of the last [`update`](ExpiryDeadlines::update).
 #[derive(Debug)]
-pub struct Deadlines {
+pub struct ExpiryDeadlines {
     store: KvStore,
     shards: Arc<LocalShards>,
     reports: Arc<Reports>,
@@ -67,7 +67,7 @@ pub struct ExpiringShards {
 /// The expiry deadlines that the store has reported.
 #[derive(Debug)]
 struct Reports {
-    slots: Arc<Slots>,
+    slots: Arc<SlotOwners>,
     /// The timestamp up to which deadlines are tracked individually.
     near_until: AtomicU64,
     /// The slot range and second of each near deadline reported since the last update.
@@ -82,9 +82,11 @@ struct Reports {
 impl DeadlineWatcher for Reports {
     fn found(&self, key: &[u8], deadline: UnixMillis) {
         if deadline.0 <= self.near_until.load(Ordering::Relaxed)
-            && let Some(ranges) = self.slots.most()
+            && let Some(ranges) = self.slots.max_shards()
         {
-            self.near.lock().insert((reserved::range_of(ranges, key), deadline.0 / SECOND));
+            self.near
+                .lock()
+                .insert((reserved::slot_range_for_key(ranges, key), deadline.0 / SECOND));
         } else if deadline.0 < self.far.load(Ordering::SeqCst) {
             self.far.fetch_min(deadline.0, Ordering::SeqCst);
         }
@@ -103,8 +105,8 @@ impl Reports {
     }
 }
 
-impl Deadlines {
-    pub fn new(store: KvStore, shards: Arc<LocalShards>) -> Deadlines {
+impl ExpiryDeadlines {
+    pub fn new(store: KvStore, shards: Arc<LocalShards>) -> ExpiryDeadlines {
         let reports = Arc::new(Reports {
             slots: Arc::clone(shards.slots()),
             near_until: AtomicU64::new(0),
@@ -112,7 +114,7 @@ impl Deadlines {
             far: AtomicU64::new(u64::MAX),
             far_in_last_pass: Mutex::new(0),
         });
-        let deadlines = Deadlines { store, shards, reports, known: Mutex::default() };
+        let deadlines = ExpiryDeadlines { store, shards, reports, known: Mutex::default() };
         deadlines.reset();
         deadlines
     }
@@ -136,9 +138,9 @@ impl Deadlines {
         known.until = self.reports.earliest_far().saturating_sub(1).min(limit.0);
         // With a single shard, treat all deadlines as far. Such a shard always writes time marks
         // anyway, and writers can report far deadlines without a lock.
-        let map = self.shards.slots().map();
+        let map = self.shards.slots().shard_map();
         let has_several =
-            map.is_some_and(|map| map.range_count(ShardId(1)) < map.max_shards().get());
+            map.is_some_and(|map| map.slot_range_count(ShardId(1)) < map.max_shards().get());
         let near_until = if has_several { now + HORIZON } else { 0 };
         self.reports.near_until.store(near_until, Ordering::Relaxed);
         let second = now / SECOND;
@@ -159,8 +161,8 @@ impl Deadlines {
 
     /// Returns the shards in which a key may expire by `time`. The work is proportional to the
     /// number of ranges with near deadlines, unless the deadlines are not known that far ahead.
-    pub fn expiring_by(&self, time: UnixMillis) -> ExpiringShards {
-        let Some(map) = self.shards.slots().map() else {
+    pub fn shards_expiring_by(&self, time: UnixMillis) -> ExpiringShards {
+        let Some(map) = self.shards.slots().shard_map() else {
             return ExpiringShards { shards: BTreeSet::new(), others_until: None };
         };
         let known = self.known.lock();
@@ -168,7 +170,7 @@ impl Deadlines {
             return ExpiringShards { shards: map.shards().collect(), others_until: None };
         }
         let owner = |range: &ShardId| {
-            let first = *map.max_shards().slots_of_range(*range)?.start();
+            let first = *map.max_shards().slots_in_range(*range)?.start();
             Some(map.shard_of(Slot::new(first)?))
         };
         let shards = known.seconds.keys().filter_map(owner).collect();
@@ -176,12 +178,15 @@ impl Deadlines {
     }
 
     /// Returns the latest time up to which no further key of `shard` expires after `mark`.
-    pub fn no_expiry_until(&self, shard: ShardId, mark: UnixMillis) -> UnixMillis {
+    pub fn next_expiry_lower_bound(&self, shard: ShardId, mark: UnixMillis) -> UnixMillis {
         // Do not extend the mark of a single shard. A replicated server does not track its
         // commands, and its one mark is cheap to write.
-        let map =
-            self.shards.slots().map().filter(|map| map.range_count(shard) < map.max_shards().get());
-        let Some(ranges) = map.and_then(|map| map.range_numbers(shard)) else { return mark };
+        let map = self
+            .shards
+            .slots()
+            .shard_map()
+            .filter(|map| map.slot_range_count(shard) < map.max_shards().get());
+        let Some(ranges) = map.and_then(|map| map.slot_range_ids(shard)) else { return mark };
         let known = self.known.lock();
         let after_mark = mark.0.saturating_add(1) / SECOND..;
         let next = |range: ShardId| {
@@ -208,19 +213,20 @@ mod tests {
     #[test]
     fn a_mark_covers_the_time_before_the_next_deadline_that_its_shard_may_have() {
         let disk = SimDisk::new();
-        let options = Options::tiny().maintenance(Maintenance::Manual).disk(Arc::new(disk.clone()));
+        let options =
+            Options::tiny_for_tests().maintenance(Maintenance::Manual).disk(Arc::new(disk.clone()));
         let store = KvStore::open_with("/store", options).unwrap();
         let deadline = (store.now().0 / SECOND + 3600) * SECOND;
         store.write(WriteBatch::new().set_expiring("k", "v", UnixMillis(deadline))).unwrap();
         let shards = Arc::<LocalShards>::default();
         shards.slots().set_sharding(Sharding::Fixed(ShardCount::new(2).unwrap()));
-        let deadlines = Deadlines::new(store.clone(), Arc::clone(&shards));
+        let deadlines = ExpiryDeadlines::new(store.clone(), Arc::clone(&shards));
         let own = shards.slots().owner_of(Slot::for_key(b"k"));
         let covered = |mark, limit| {
             deadlines.update(limit);
-            [own, ShardId(3 - own.0)].map(|shard| deadlines.no_expiry_until(shard, mark).0)
+            [own, ShardId(3 - own.0)].map(|shard| deadlines.next_expiry_lower_bound(shard, mark).0)
         };
-        let expiring = |time| Vec::from_iter(deadlines.expiring_by(UnixMillis(time)).shards);
+        let expiring = |time| Vec::from_iter(deadlines.shards_expiring_by(UnixMillis(time)).shards);
         assert_eq!(covered(MARK, NO_LIMIT), [MARK.0; 2], "the key is not found yet");
         assert_eq!(expiring(1).len(), 2);
 
@@ -230,7 +236,7 @@ mod tests {
         assert_eq!(expiring(deadline).len(), 2);
         assert_eq!(covered(MARK, UnixMillis(7)), [7; 2]);
 
-        disk.advance(Duration::from_secs(3590));
+        disk.advance_clocks(Duration::from_secs(3590));
         assert_eq!(covered(MARK, NO_LIMIT), [deadline - 1; 2]);
         store.sweep_expired().unwrap();
         assert_eq!(covered(MARK, NO_LIMIT), [deadline - 1, u64::MAX - 1]);

@@ -27,7 +27,7 @@ use crate::knowledge::ClusterStateCache;
 use crate::leadership::failed_transfers::FailedTransfers;
 use crate::messages::{Health, LeaderReport, PeerRequest, PeerResponse, SearchState};
 use crate::peers::Peers;
-use crate::timeouts::PROMPT_TIMEOUT;
+use crate::timeouts::QUICK_REQUEST_TIMEOUT;
 
 /// A follower that has been silent for longer than this is not asked to lead. The period spans
 /// several Raft heartbeats.
@@ -37,8 +37,8 @@ pub(crate) const MAX_SILENCE: Timeout = Timeout::from_millis(600);
 pub(crate) const MAX_LAG: u64 = 256;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum UnfitReason {
-    #[error("it has no {}", Mode::for_current_process().choose("vote in the shard", "vote"))]
+pub(crate) enum IneligibilityReason {
+    #[error("it has no {}", Mode::for_current_process().select_by_mode("vote in the shard", "vote"))]
     NoVote,
     #[error("it does not answer")]
     Unreachable,
@@ -46,7 +46,7 @@ pub(crate) enum UnfitReason {
     Behind,
     #[error("its disk is full")]
     DiskFull,
-    #[error("it is stalled: {}", .0.symptom())]
+    #[error("it is stalled: {}", .0.stall_description())]
     Stalled(Activity),
     #[error("its clock is wrong")]
     ClockWrong,
@@ -64,7 +64,7 @@ pub(crate) enum UnfitReason {
     IndexesNotReady,
 }
 
-impl UnfitReason {
+impl IneligibilityReason {
     /// Returns the error for a transfer of `shard` that was rejected because `node` is unfit.
     pub fn to_transfer_error(self, shard: ShardId, node: NodeId) -> NodeError {
         NodeError::Later(format!("node {node} cannot take over {}: {self}", group_name(shard)))
@@ -97,36 +97,38 @@ impl Candidate<'_> {
 }
 
 /// Checks whether a replica may be given leadership, and returns the reason if not.
-pub(crate) fn fit_to_lead(candidate: Candidate<'_>) -> Result<(), UnfitReason> {
+pub(crate) fn check_leader_eligibility(
+    candidate: Candidate<'_>,
+) -> Result<(), IneligibilityReason> {
     let Candidate { shard, silent_for, lag, behind, health, leader_sync_ms, timing } = candidate;
     if health.leaving {
-        return Err(UnfitReason::Leaving);
+        return Err(IneligibilityReason::Leaving);
     }
     if let Some(activity) = health.stall {
-        return Err(UnfitReason::Stalled(activity));
+        return Err(IneligibilityReason::Stalled(activity));
     }
     if health.disk_full {
-        return Err(UnfitReason::DiskFull);
+        return Err(IneligibilityReason::DiskFull);
     }
     if health.clock_wrong {
-        return Err(UnfitReason::ClockWrong);
+        return Err(IneligibilityReason::ClockWrong);
     }
     if health.loses_large_packets {
-        return Err(UnfitReason::PacketsLost);
+        return Err(IneligibilityReason::PacketsLost);
     }
     if health.blocked.contains(&shard.0) {
-        return Err(UnfitReason::Blocked);
+        return Err(IneligibilityReason::Blocked);
     }
     if silent_for.is_none_or(|silent| silent > timing.scale(MAX_SILENCE)) {
-        return Err(UnfitReason::Unreachable);
+        return Err(IneligibilityReason::Unreachable);
     }
     if lag > MAX_LAG || behind.is_some() {
-        return Err(UnfitReason::Behind);
+        return Err(IneligibilityReason::Behind);
     }
     // Compare against the leader's disk, so that leadership is still balanced when all disks are
     // slow.
     if health.slow_sync_ms > 2 * leader_sync_ms {
-        return Err(UnfitReason::DiskSlow);
+        return Err(IneligibilityReason::DiskSlow);
     }
     Ok(())
 }
@@ -139,7 +141,7 @@ fn search_state(shard: ShardId, health: &Health) -> SearchState {
 
 /// Returns the voters that the reconciler must not choose as leader, based on the current leader's
 /// latest report.
-pub(crate) fn unfit_voters(
+pub(crate) fn ineligible_voters(
     (leader, led): (NodeId, &LeaderReport),
     health: impl Fn(NodeId) -> Health,
     timing: Timing,
@@ -156,30 +158,38 @@ pub(crate) fn unfit_voters(
     unfit
 }
 
-/// Evaluates [`fit_to_lead`] for `node` using the latest report from the shard's leader.
+/// Evaluates [`check_leader_eligibility`] for `node` using the latest report from the shard's leader.
 fn fit_by_report(
     (leader, led): (NodeId, &LeaderReport),
     node: NodeId,
     health: impl Fn(NodeId) -> Health,
     timing: Timing,
-) -> Result<(), UnfitReason> {
+) -> Result<(), IneligibilityReason> {
     let shard = ShardId(led.shard);
     let leader_sync_ms = health(leader).slow_sync_ms;
     let health = &health(node);
     if node == leader {
-        return fit_to_lead(Candidate::leader(shard, health, timing));
+        return check_leader_eligibility(Candidate::leader(shard, health, timing));
     }
     if led.avoided.contains(&node.0) {
-        return Err(UnfitReason::Avoided);
+        return Err(IneligibilityReason::Avoided);
     }
     let silent_for = led.silence_ms.get(&node.0).copied().map(Duration::from_millis);
     let lag = led.lag.get(&node.0).copied().unwrap_or(u64::MAX);
     let behind = led.behind_ms.get(&node.0).copied().map(Duration::from_millis);
-    fit_to_lead(Candidate { shard, silent_for, lag, behind, health, leader_sync_ms, timing })
+    check_leader_eligibility(Candidate {
+        shard,
+        silent_for,
+        lag,
+        behind,
+        health,
+        leader_sync_ms,
+        timing,
+    })
 }
 
 /// Finds the nodes that can take over the groups that this node leads.
-pub(crate) struct FitnessChecker {
+pub(crate) struct LeaderEligibilityChecker {
     knowledge: Arc<ClusterStateCache>,
     peers: Arc<Peers>,
     health: Arc<LocalHealth>,
@@ -187,13 +197,13 @@ pub(crate) struct FitnessChecker {
     pub failed_transfers: FailedTransfers,
 }
 
-impl FitnessChecker {
+impl LeaderEligibilityChecker {
     pub(crate) fn new(
         knowledge: &Arc<ClusterStateCache>,
         peers: &Arc<Peers>,
         health: &Arc<LocalHealth>,
-    ) -> FitnessChecker {
-        FitnessChecker {
+    ) -> LeaderEligibilityChecker {
+        LeaderEligibilityChecker {
             knowledge: Arc::clone(knowledge),
             peers: Arc::clone(peers),
             health: Arc::clone(health),
@@ -206,16 +216,19 @@ impl FitnessChecker {
         &self,
         group: &Group,
         node: NodeId,
-    ) -> Result<SearchState, UnfitReason> {
+    ) -> Result<SearchState, IneligibilityReason> {
         if self.failed_transfers.nodes_in_backoff(Instant::now()).contains(&node) {
-            return Err(UnfitReason::Avoided);
+            return Err(IneligibilityReason::Avoided);
         }
         // Do not wait for a node that is known to be silent.
         self.fit_by_status(&group.status(), node, &Health::default())?;
-        let health = match self.peers.send_request(node, &PeerRequest::Health, PROMPT_TIMEOUT).await
+        let health = match self
+            .peers
+            .send_request(node, &PeerRequest::Health, QUICK_REQUEST_TIMEOUT)
+            .await
         {
             Ok(PeerResponse::Health(health)) => health,
-            Ok(_) | Err(_) => return Err(UnfitReason::Unreachable),
+            Ok(_) | Err(_) => return Err(IneligibilityReason::Unreachable),
         };
         self.fit_by_status(&group.status(), node, &health)?;
         Ok(search_state(group.shard(), &health))
@@ -227,15 +240,15 @@ impl FitnessChecker {
         &self,
         group: &Group,
         node: NodeId,
-    ) -> Result<(), UnfitReason> {
+    ) -> Result<(), IneligibilityReason> {
         if self.check(group, node).await?.is_ready() {
             return Ok(());
         }
         let own = self.health.report();
         let candidate = Candidate::leader(group.shard(), &own, self.knowledge.timing());
-        let can_stay = own.search.is_ready() && fit_to_lead(candidate).is_ok();
-        if can_stay || self.ready_successor(group).await.is_some() {
-            return Err(UnfitReason::IndexesNotReady);
+        let can_stay = own.search.is_ready() && check_leader_eligibility(candidate).is_ok();
+        if can_stay || self.choose_search_ready_successor(group).await.is_some() {
+            return Err(IneligibilityReason::IndexesNotReady);
         }
         Ok(())
     }
@@ -243,20 +256,20 @@ impl FitnessChecker {
     /// Chooses the next leader of a group from its fit voters, preferring one with an intact store
     /// and ready search indexes. Returns `None` if no voter is fit or this node is not the leader.
     pub(crate) async fn successor(&self, group: &Group) -> Option<NodeId> {
-        match self.intact_successor(group).await {
+        match self.choose_uncorrupted_successor(group).await {
             Some(node) => Some(node),
             None => self.best_fit(group, Stores::Corrupt).await.map(|(node, _)| node),
         }
     }
 
     /// Chooses the next leader from the fit voters whose stores are intact.
-    pub(crate) async fn intact_successor(&self, group: &Group) -> Option<NodeId> {
+    pub(crate) async fn choose_uncorrupted_successor(&self, group: &Group) -> Option<NodeId> {
         self.best_fit(group, Stores::Intact).await.map(|(node, _)| node)
     }
 
     /// Chooses the next leader from the fit voters that have an intact store and ready search
     /// indexes.
-    pub(crate) async fn ready_successor(&self, group: &Group) -> Option<NodeId> {
+    pub(crate) async fn choose_search_ready_successor(&self, group: &Group) -> Option<NodeId> {
         let (node, state) = self.best_fit(group, Stores::Intact).await?;
         state.is_ready().then_some(node)
     }
@@ -265,7 +278,7 @@ impl FitnessChecker {
         let mut fit = Vec::new();
         for node in by_preference(&group.status()) {
             let corruption =
-                self.knowledge.topology().and_then(|topology| topology.corruption(node));
+                self.knowledge.topology().and_then(|topology| topology.corruption_state(node));
             if node != self.knowledge.id()
                 && corruption.is_some() == (stores == Stores::Corrupt)
                 && let Ok(state) = self.check(group, node).await
@@ -279,23 +292,31 @@ impl FitnessChecker {
         fit.into_iter().min_by_key(|(_, state)| *state)
     }
 
-    /// Evaluates [`fit_to_lead`] for `node` using this leader's own view of the group.
+    /// Evaluates [`check_leader_eligibility`] for `node` using this leader's own view of the group.
     fn fit_by_status(
         &self,
         status: &GroupStatus,
         node: NodeId,
         health: &Health,
-    ) -> Result<(), UnfitReason> {
-        let leader_sync_ms = self.health.slow_sync_ms();
+    ) -> Result<(), IneligibilityReason> {
+        let leader_sync_ms = self.health.slow_sync_latency_ms();
         let timing = self.knowledge.timing();
         let mut members = status.members.iter();
         let member = members.find(|member| member.node == node && member.role == MemberRole::Voter);
-        let member = member.ok_or(UnfitReason::NoVote)?;
+        let member = member.ok_or(IneligibilityReason::NoVote)?;
         let shard = status.shard;
         let silent_for = member.silent_for;
-        let lag = status.lag_of(member);
+        let lag = status.member_lag(member);
         let behind = member.behind;
-        fit_to_lead(Candidate { shard, silent_for, lag, behind, health, leader_sync_ms, timing })
+        check_leader_eligibility(Candidate {
+            shard,
+            silent_for,
+            lag,
+            behind,
+            health,
+            leader_sync_ms,
+            timing,
+        })
     }
 }
 
@@ -351,7 +372,7 @@ mod tests {
                 ..LeaderReport::default()
             };
             let health = |node: NodeId| healths[node.0 as usize].clone();
-            let nodes = unfit_voters((NodeId(0), &led), health, Timing::default());
+            let nodes = ineligible_voters((NodeId(0), &led), health, Timing::default());
             nodes.iter().map(|node| node.0).collect::<Vec<_>>()
         };
         let ready = &Health::default();
@@ -367,29 +388,36 @@ mod tests {
     #[test]
     fn each_obstacle_keeps_a_node_from_leading() {
         let fit = Health::default();
-        assert_eq!(fit_to_lead(of(&fit)), Ok(()));
+        assert_eq!(check_leader_eligibility(of(&fit)), Ok(()));
         let silent = Candidate { silent_for: Some(Duration::from_secs(1)), ..of(&fit) };
-        assert_eq!(fit_to_lead(silent), Err(UnfitReason::Unreachable));
+        assert_eq!(check_leader_eligibility(silent), Err(IneligibilityReason::Unreachable));
         assert_eq!(
-            fit_to_lead(Candidate { silent_for: None, ..of(&fit) }),
-            Err(UnfitReason::Unreachable)
+            check_leader_eligibility(Candidate { silent_for: None, ..of(&fit) }),
+            Err(IneligibilityReason::Unreachable)
         );
         let behind = Candidate { lag: MAX_LAG + 1, ..of(&fit) };
-        assert_eq!(fit_to_lead(behind), Err(UnfitReason::Behind));
+        assert_eq!(check_leader_eligibility(behind), Err(IneligibilityReason::Behind));
         let full = Health { disk_full: true, ..Health::default() };
-        assert_eq!(fit_to_lead(of(&full)), Err(UnfitReason::DiskFull));
+        assert_eq!(check_leader_eligibility(of(&full)), Err(IneligibilityReason::DiskFull));
         let stalled = Health { stall: Some(Activity::Worker), ..Health::default() };
-        assert_eq!(fit_to_lead(of(&stalled)), Err(UnfitReason::Stalled(Activity::Worker)));
+        assert_eq!(
+            check_leader_eligibility(of(&stalled)),
+            Err(IneligibilityReason::Stalled(Activity::Worker))
+        );
         let wrong = Health { clock_wrong: true, ..Health::default() };
-        assert_eq!(fit_to_lead(of(&wrong)), Err(UnfitReason::ClockWrong));
+        assert_eq!(check_leader_eligibility(of(&wrong)), Err(IneligibilityReason::ClockWrong));
         let leaving = Health { leaving: true, ..Health::default() };
-        assert_eq!(fit_to_lead(of(&leaving)), Err(UnfitReason::Leaving));
+        assert_eq!(check_leader_eligibility(of(&leaving)), Err(IneligibilityReason::Leaving));
         let blocked = |shard| Health { blocked: [shard].into(), ..Health::default() };
-        assert_eq!(fit_to_lead(of(&blocked(3))), Err(UnfitReason::Blocked));
-        assert_eq!(fit_to_lead(of(&blocked(4))), Ok(()), "another shard's");
+        assert_eq!(check_leader_eligibility(of(&blocked(3))), Err(IneligibilityReason::Blocked));
+        assert_eq!(check_leader_eligibility(of(&blocked(4))), Ok(()), "another shard's");
         let slow = Health { slow_sync_ms: 300, ..Health::default() };
-        assert_eq!(fit_to_lead(of(&slow)), Err(UnfitReason::DiskSlow));
+        assert_eq!(check_leader_eligibility(of(&slow)), Err(IneligibilityReason::DiskSlow));
         let all_slow = Candidate { leader_sync_ms: 200, ..of(&slow) };
-        assert_eq!(fit_to_lead(all_slow), Ok(()), "the disk of the leader is slow, too");
+        assert_eq!(
+            check_leader_eligibility(all_slow),
+            Ok(()),
+            "the disk of the leader is slow, too"
+        );
     }
 }

@@ -88,7 +88,7 @@ fn led(group: &Group, store: &KvStore, timing: Timing) -> Option<LeaderReport> {
             led.caught_up.insert(node);
             continue;
         }
-        let behind = status.lag_of(member);
+        let behind = status.member_lag(member);
         led.lag.insert(node, behind);
         led.behind_ms.extend(member.behind.map(|delay| (node, delay.as_millis() as u64)));
         if let Some(silent) = member.silent_for {

@@ -18,13 +18,13 @@ use crate::corruption::CorruptionReports;
 use crate::error::NodeError;
 use crate::health::local::LocalHealth;
 use crate::knowledge::ClusterStateCache;
-use crate::leadership::time_marks::{self, FailedTakeover, TimeMarks};
+use crate::leadership::time_marks::{self, ExpiryTimeMarks, FailedTakeover};
 use crate::leadership::transfer::LeadershipTransfers;
 use crate::lifetime::ShutdownState;
 use crate::meta_group::MetaGroup;
-use crate::own_heartbeats::Heartbeats;
+use crate::own_heartbeats::OutgoingHeartbeatState;
 use crate::tasks::spawn;
-use crate::timeouts::PROMPT_TIMEOUT;
+use crate::timeouts::QUICK_REQUEST_TIMEOUT;
 
 /// Delay before retrying an incomplete membership change.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -35,8 +35,8 @@ pub(crate) struct LeaderWatcher {
     knowledge: Arc<ClusterStateCache>,
     meta: Arc<MetaGroup>,
     health: Arc<LocalHealth>,
-    heartbeats: Arc<Heartbeats>,
-    clocks: Arc<TimeMarks>,
+    heartbeats: Arc<OutgoingHeartbeatState>,
+    clocks: Arc<ExpiryTimeMarks>,
     group: Group,
 }
 
@@ -46,8 +46,8 @@ impl LeaderWatcher {
         knowledge: &Arc<ClusterStateCache>,
         meta: &Arc<MetaGroup>,
         health: &Arc<LocalHealth>,
-        heartbeats: &Arc<Heartbeats>,
-        clocks: &Arc<TimeMarks>,
+        heartbeats: &Arc<OutgoingHeartbeatState>,
+        clocks: &Arc<ExpiryTimeMarks>,
         group: &Group,
     ) -> LeaderWatcher {
         LeaderWatcher {
@@ -64,7 +64,7 @@ impl LeaderWatcher {
     /// Watches the group's leadership, and takes over the shard whenever this node is elected.
     pub(crate) async fn run(self) {
         let group = &self.group;
-        let mut leadership = group.leadership();
+        let mut leadership = group.watch_leadership();
         let mut led_in = None;
         let mut seen = None;
         loop {
@@ -72,7 +72,7 @@ impl LeaderWatcher {
                 let now = leadership.borrow_and_update();
                 (now.term.0, now.leader.as_ref().map(|leader| leader.node), now.ready)
             };
-            self.knowledge.announce_route_change();
+            self.knowledge.notify_route_change();
             if seen.replace((term, leader)) != Some((term, leader)) {
                 let shard = group.shard();
                 match leader {
@@ -91,14 +91,14 @@ impl LeaderWatcher {
                         log_group!(INFO, shard, "node {node} elected leader (term {term})")
                     }
                 }
-                self.health.record_elected(shard);
+                self.health.record_election_win(shard);
             }
             if ready {
-                // On failure, `TimeMarkKeeper` tries again.
+                // On failure, `TimeMarkRenewer` tries again.
                 let _ = self.clocks.take_over(group, term).await;
                 let lifetime = Arc::clone(&self.lifetime);
                 let group = group.clone();
-                spawn(async move { finish_change(&lifetime, &group).await });
+                spawn(async move { finish_membership_change(&lifetime, &group).await });
             }
             if let Some(leader) = leader {
                 self.knowledge.record_leaders([(group.shard(), term, leader)]);
@@ -115,27 +115,27 @@ impl LeaderWatcher {
 
 /// The task that renews time marks, the replicated timestamps up to which keys may be treated as
 /// expired.
-pub(crate) struct TimeMarkKeeper {
+pub(crate) struct TimeMarkRenewer {
     lifetime: Arc<ShutdownState>,
     node: Arc<Node>,
     knowledge: Arc<ClusterStateCache>,
-    clocks: Arc<TimeMarks>,
+    clocks: Arc<ExpiryTimeMarks>,
     transfers: Arc<LeadershipTransfers>,
     corruption: Arc<CorruptionReports>,
     /// The shards and terms for which a failed takeover has already been logged.
     reported: BTreeSet<(ShardId, u64)>,
 }
 
-impl TimeMarkKeeper {
+impl TimeMarkRenewer {
     pub(crate) fn new(
         lifetime: &Arc<ShutdownState>,
         node: &Arc<Node>,
         knowledge: &Arc<ClusterStateCache>,
-        clocks: &Arc<TimeMarks>,
+        clocks: &Arc<ExpiryTimeMarks>,
         transfers: &Arc<LeadershipTransfers>,
         corruption: &Arc<CorruptionReports>,
-    ) -> TimeMarkKeeper {
-        TimeMarkKeeper {
+    ) -> TimeMarkRenewer {
+        TimeMarkRenewer {
             lifetime: Arc::clone(lifetime),
             node: Arc::clone(node),
             knowledge: Arc::clone(knowledge),
@@ -157,7 +157,7 @@ impl TimeMarkKeeper {
                 }
                 // Limit the wait so that the time marks of other shards are not delayed.
                 let _ = tokio::time::timeout(
-                    self.knowledge.timing().scale(PROMPT_TIMEOUT),
+                    self.knowledge.timing().scale(QUICK_REQUEST_TIMEOUT),
                     self.transfer_to_successor(shard),
                 )
                 .await;
@@ -184,8 +184,8 @@ impl TimeMarkKeeper {
 
 /// Completes a change of voters that was left half done, while this node leads the group. The
 /// reconciler gives no orders to a group whose membership is changing.
-pub(crate) async fn finish_change(lifetime: &ShutdownState, group: &Group) {
-    while let Err(error) = group.finish_change().await {
+pub(crate) async fn finish_membership_change(lifetime: &ShutdownState, group: &Group) {
+    while let Err(error) = group.finish_joint_consensus().await {
         log_group!(INFO, group.shard(), %error, "change of voters incomplete; retrying");
         if group.status().leadership.role != Role::Leader || lifetime.is_stopping() {
             return;

@@ -39,16 +39,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::{KeyspaceInfo, KvStore, ScanPosition, UnixMillis, WriteBatch};
-use aryavarth_replication::{Group, ProposalBasis, Timeout, Timing, split};
+use aryavarth_replication::{Group, ProposalPrecondition, Timeout, Timing, split};
 use aryavarth_topology::reserved::change_stream_head_key;
 use aryavarth_topology::{CHANGES, META_GROUP, ShardId, ShardMap, log_group};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::time::Instant;
 
 use crate::error::NodeError;
-use crate::leadership::deadlines::{Deadlines, ExpiringShards};
+use crate::leadership::deadlines::{ExpiringShards, ExpiryDeadlines};
 use crate::local_shards::LocalShards;
-use crate::timeouts::PROMPT_TIMEOUT;
+use crate::timeouts::QUICK_REQUEST_TIMEOUT;
 use crate::{planted, reserved};
 
 /// Interval between checks of whether any shard's time mark, its replicated limit on key expiry,
@@ -73,11 +73,11 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 /// Manages the time marks of this node's shards, which are the replicated timestamps up to which
 /// keys may be treated as expired.
 #[derive(Debug)]
-pub struct TimeMarks {
+pub struct ExpiryTimeMarks {
     store: KvStore,
     shards: Arc<LocalShards>,
     timing: Timing,
-    deadlines: Deadlines,
+    deadlines: ExpiryDeadlines,
     /// Held while reading the marks of the led shards and adjusting the clock to match.
     setting: Mutex<()>,
     /// The latest mark that this node has proposed for each shard. It keeps marks from moving
@@ -97,12 +97,12 @@ pub struct TimeMarks {
 }
 
 /// A guard that keeps a shard's time mark from being raised during a leadership transfer.
-pub struct FrozenMarkGuard<'m> {
-    marks: &'m TimeMarks,
+pub struct FrozenTimeMarkGuard<'m> {
+    marks: &'m ExpiryTimeMarks,
     shard: ShardId,
 }
 
-impl Drop for FrozenMarkGuard<'_> {
+impl Drop for FrozenTimeMarkGuard<'_> {
     fn drop(&mut self) {
         self.marks.leaving().remove(&self.shard);
     }
@@ -127,10 +127,10 @@ pub struct FailedTakeover {
     pub why: NodeError,
 }
 
-impl TimeMarks {
-    pub fn new(store: KvStore, shards: Arc<LocalShards>, timing: Timing) -> TimeMarks {
-        TimeMarks {
-            deadlines: Deadlines::new(store.clone(), Arc::clone(&shards)),
+impl ExpiryTimeMarks {
+    pub fn new(store: KvStore, shards: Arc<LocalShards>, timing: Timing) -> ExpiryTimeMarks {
+        ExpiryTimeMarks {
+            deadlines: ExpiryDeadlines::new(store.clone(), Arc::clone(&shards)),
             store,
             shards,
             timing,
@@ -161,7 +161,7 @@ impl TimeMarks {
 
     /// Waits until the clock reaches the shard's time mark, while this node keeps serving requests.
     /// The next leader's clock starts at the mark, so keys would otherwise expire early.
-    pub async fn wait_until_mark_reached(&self, shard: ShardId) -> FrozenMarkGuard<'_> {
+    pub async fn wait_until_mark_reached(&self, shard: ShardId) -> FrozenTimeMarkGuard<'_> {
         // Unlike a failover, a transfer lets the next leader start without waiting for an election
         // timeout. The time mark must therefore cover even a key that has only just been written.
         let is_idle = self.mark_or_none(shard) < self.ahead(Duration::ZERO);
@@ -170,7 +170,7 @@ impl TimeMarks {
             self.set(vec![(shard, next)]).await;
         }
         self.leaving().insert(shard);
-        let leaving = FrozenMarkGuard { marks: self, shard };
+        let leaving = FrozenTimeMarkGuard { marks: self, shard };
         let deadline = Instant::now() + self.timing.scale(LEAD);
         let is_due = || self.ahead(Duration::ZERO) >= self.mark_or_none(shard);
         while self.shards.get(shard).is_ready() && !is_due() && Instant::now() < deadline {
@@ -200,7 +200,7 @@ impl TimeMarks {
             // Keep retrying while the term lasts, because a leader that has lost its quorum may
             // regain it.
             let leads = {
-                let leadership = group.leadership();
+                let leadership = group.watch_leadership();
                 let now = leadership.borrow();
                 now.ready && now.term.0 == term
             };
@@ -227,9 +227,9 @@ impl TimeMarks {
         // Load the shard's splits first, so that this node does not serve slots that now belong to
         // another shard.
         if !planted::split_is_not_noticed() {
-            self.shards.slots().open(split::child_shards(&self.store, shard)?);
+            self.shards.slots().add_shards(split::child_shards(&self.store, shard)?);
         }
-        let mark = self.mark(shard)?.unwrap_or_default();
+        let mark = self.read_time_mark(shard)?.unwrap_or_default();
         if mark > self.ahead(MAX_PLAUSIBLE_LEAD) {
             return Ok(TakeOver::AfterReset(mark));
         }
@@ -285,14 +285,14 @@ impl TimeMarks {
             ahead_seconds = (mark.0 - now.0) / 1000,
             "a node with a wrong clock was the leader: removing keys that it showed as expired"
         );
-        for KeyspaceInfo { name, kind, .. } in self.store.estimated_keyspaces() {
+        for KeyspaceInfo { name, kind, .. } in self.store.keyspaces_with_estimated_len() {
             let keyspace = self.store.keyspace(&name, kind)?;
             let mut position = Some(ScanPosition::START);
             while let Some(from) = position {
                 let mut batch = WriteBatch::new();
                 let scanned = keyspace.scan(from, REMOVAL_BATCH_SIZE, |entry| {
                     let is_due = entry.expires_at.is_some_and(|at| at <= mark);
-                    if is_due && reserved::group_of(self.shards.slots(), entry.key) == shard {
+                    if is_due && reserved::group_for_key(self.shards.slots(), entry.key) == shard {
                         batch.in_keyspace(entry.keyspace).remove(entry.key);
                     }
                 })?;
@@ -320,7 +320,7 @@ impl TimeMarks {
     async fn propose(&self, shard: ShardId, batch: WriteBatch) -> bool {
         let Some(group) = self.shards.get(shard).group() else { return false };
         let Some(lease) = group.lease() else { return false };
-        group.propose(Arc::new(batch), ProposalBasis::Term(lease.term)).await.is_ok()
+        group.propose(Arc::new(batch), ProposalPrecondition::Term(lease.term)).await.is_ok()
     }
 
     /// Returns whether this node leads a shard that is waiting for the shared clock to be set.
@@ -328,7 +328,7 @@ impl TimeMarks {
         if self.store.clock().is_set() {
             return false;
         }
-        let mut shards = self.shards.slots().map().into_iter().flat_map(ShardMap::shards);
+        let mut shards = self.shards.slots().shard_map().into_iter().flat_map(ShardMap::shards);
         shards.any(|shard| self.shards.get(shard).pending_takeover_term().is_some())
     }
 
@@ -359,7 +359,7 @@ impl TimeMarks {
         let least = now.max(self.ahead(self.timing.scale(MIN_LEAD)));
         let next = now.max(self.ahead(self.timing.scale(LEAD)));
         let leaving = self.leaving().clone();
-        let expiring = self.deadlines.expiring_by(least).shards;
+        let expiring = self.deadlines.shards_expiring_by(least).shards;
         let staying = expiring.difference(&leaving).copied();
         let led = staying.filter(|shard| self.shards.get(*shard).lease().is_some());
         let led = led.filter(|shard| self.covered(*shard) < least);
@@ -375,7 +375,7 @@ impl TimeMarks {
         let _setting = self.setting();
         let now = self.ahead(Duration::ZERO);
         let least = self.store.now().max(self.ahead(self.timing.scale(MIN_LEAD)));
-        let ExpiringShards { mut shards, others_until } = self.deadlines.expiring_by(least);
+        let ExpiringShards { mut shards, others_until } = self.deadlines.shards_expiring_by(least);
         shards.extend(self.leaving().iter().filter(|shard| **shard != META_GROUP));
         let ready = shards.into_iter().filter(|shard| self.shards.get(*shard).is_ready());
         let marks = ready.map(|shard| (shard, self.covered(shard)));
@@ -391,17 +391,17 @@ impl TimeMarks {
         if self.leaving().contains(&shard) {
             mark
         } else {
-            self.deadlines.no_expiry_until(shard, mark)
+            self.deadlines.next_expiry_lower_bound(shard, mark)
         }
     }
 
     /// Returns the shards that this node may serve, either now or as soon as it regains its quorum.
     fn ready_shards(&self) -> impl Iterator<Item = ShardId> + '_ {
-        let shards = self.shards.slots().map().into_iter().flat_map(ShardMap::shards);
+        let shards = self.shards.slots().shard_map().into_iter().flat_map(ShardMap::shards);
         shards.filter(|shard| self.shards.get(*shard).is_ready())
     }
 
-    /// Returns, for each [ready shard](TimeMarks::ready_shards), the time up to which its time mark
+    /// Returns, for each [ready shard](ExpiryTimeMarks::ready_shards), the time up to which its time mark
     /// allows the clock to advance.
     fn ready_marks(&self) -> Vec<(ShardId, UnixMillis)> {
         self.ready_shards().map(|shard| (shard, self.covered(shard))).collect()
@@ -455,10 +455,10 @@ impl TimeMarks {
     /// unsuitable because a failover may have advanced it to the previous leader's time mark, and
     /// such jumps would accumulate.
     fn ahead(&self, span: Duration) -> UnixMillis {
-        UnixMillis(self.store.clock().free_running_time().0 + span.as_millis() as u64)
+        UnixMillis(self.store.clock().unclamped_now().0 + span.as_millis() as u64)
     }
 
-    pub(crate) fn mark(&self, shard: ShardId) -> Result<Option<UnixMillis>, NodeError> {
+    pub(crate) fn read_time_mark(&self, shard: ShardId) -> Result<Option<UnixMillis>, NodeError> {
         #[cfg(test)]
         self.reads.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         let record = self.store.get(reserved::clock_key(shard))?;
@@ -468,7 +468,7 @@ impl TimeMarks {
 
     /// Returns the shard's time mark, or 0 if it is missing or unreadable.
     fn mark_or_none(&self, shard: ShardId) -> UnixMillis {
-        self.mark(shard).ok().flatten().unwrap_or_default()
+        self.read_time_mark(shard).ok().flatten().unwrap_or_default()
     }
 
     /// Proposes time marks and waits briefly for them to be applied.
@@ -482,7 +482,7 @@ impl TimeMarks {
             *latest = mark;
             let mut batch = WriteBatch::new();
             batch.set(reserved::clock_key(shard), mark.0.to_le_bytes());
-            Some(group.propose(Arc::new(batch), ProposalBasis::Term(lease.term)))
+            Some(group.propose(Arc::new(batch), ProposalPrecondition::Term(lease.term)))
         };
         let proposed: Vec<_> = marks.into_iter().filter_map(propose).collect();
         let all = async {
@@ -491,6 +491,6 @@ impl TimeMarks {
                 let _ = one.await;
             }
         };
-        let _ = tokio::time::timeout(self.timing.scale(PROMPT_TIMEOUT), all).await;
+        let _ = tokio::time::timeout(self.timing.scale(QUICK_REQUEST_TIMEOUT), all).await;
     }
 }

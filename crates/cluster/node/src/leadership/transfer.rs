@@ -19,8 +19,8 @@ use tokio::time::Instant;
 use crate::context::NodeContext;
 use crate::error::NodeError;
 use crate::health::local::LocalHealth;
-use crate::leadership::fitness::FitnessChecker;
-use crate::leadership::time_marks::TimeMarks;
+use crate::leadership::fitness::LeaderEligibilityChecker;
+use crate::leadership::time_marks::ExpiryTimeMarks;
 use crate::lifetime::ShutdownState;
 use crate::local_shards::LocalShards;
 use crate::tasks::spawn;
@@ -62,19 +62,19 @@ impl Drop for WritePauseGuard {
 }
 
 /// The task that watches whether this node is fit to lead.
-pub(crate) struct FitnessWatcher {
+pub(crate) struct LeaderEligibilityWatcher {
     lifetime: Arc<ShutdownState>,
     health: Arc<LocalHealth>,
     transfers: Arc<LeadershipTransfers>,
 }
 
-impl FitnessWatcher {
+impl LeaderEligibilityWatcher {
     pub(crate) fn new(
         lifetime: &Arc<ShutdownState>,
         health: &Arc<LocalHealth>,
         transfers: &Arc<LeadershipTransfers>,
-    ) -> FitnessWatcher {
-        FitnessWatcher {
+    ) -> LeaderEligibilityWatcher {
+        LeaderEligibilityWatcher {
             lifetime: Arc::clone(lifetime),
             health: Arc::clone(health),
             transfers: Arc::clone(transfers),
@@ -87,10 +87,10 @@ impl FitnessWatcher {
         let mut paused_until = Instant::now();
         while !self.lifetime.is_stopping() {
             self.lifetime.sleep_unless_stopping(CHECK_INTERVAL).await;
-            if self.health.is_unfit_to_lead() {
+            if self.health.is_ineligible_to_lead() {
                 self.transfers.transfer_led_groups().await;
             }
-            let shards = self.health.shards_won_while_indexing();
+            let shards = self.health.shards_led_while_indexing();
             if Instant::now() >= paused_until && self.transfers.transfer_to_ready(shards).await {
                 paused_until = Instant::now() + SEARCH_HANDOVER_PAUSE;
             }
@@ -102,16 +102,16 @@ impl FitnessWatcher {
 pub(crate) struct LeadershipTransfers {
     context: NodeContext,
     node: Arc<Node>,
-    clocks: Arc<TimeMarks>,
-    pub fitness: FitnessChecker,
+    clocks: Arc<ExpiryTimeMarks>,
+    pub fitness: LeaderEligibilityChecker,
 }
 
 impl LeadershipTransfers {
     pub(crate) fn new(
         context: &NodeContext,
         node: &Arc<Node>,
-        clocks: &Arc<TimeMarks>,
-        fitness: FitnessChecker,
+        clocks: &Arc<ExpiryTimeMarks>,
+        fitness: LeaderEligibilityChecker,
     ) -> LeadershipTransfers {
         LeadershipTransfers {
             context: context.clone(),
@@ -165,7 +165,7 @@ impl LeadershipTransfers {
         {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        let transferred = group.transfer(to).await;
+        let transferred = group.transfer_leadership_to(to).await;
         match &transferred {
             Ok(()) => self.fitness.failed_transfers.record_success(to),
             Err(aryavarth_replication::Error::TransferTimedOut { .. }) => {
@@ -204,7 +204,7 @@ impl LeadershipTransfers {
         for group in shards.into_iter().filter_map(|shard| self.node.group(shard).ok()) {
             let transfers = Arc::clone(self);
             handed.push(spawn(async move {
-                let Some(to) = transfers.fitness.ready_successor(&group).await else {
+                let Some(to) = transfers.fitness.choose_search_ready_successor(&group).await else {
                     return false;
                 };
                 let shard = group.shard();

@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::WriteBatch;
-use aryavarth_replication::{Identity, ProposalBasis};
+use aryavarth_replication::{Identity, ProposalPrecondition};
 use aryavarth_topology::reserved::{FUNCTIONS, FUNCTIONS_SETTING};
 use aryavarth_topology::{META_GROUP, Mode, NewNode, NodeId, ShardId, Topology, TopologyChange};
 use base64::Engine;
@@ -90,7 +90,8 @@ impl Member {
             }
             member.write_initial_topology(topology).await?;
         }
-        let shards = Mode::for_current_process().choose(Some(tracing::field::debug(shards)), None);
+        let shards =
+            Mode::for_current_process().select_by_mode(Some(tracing::field::debug(shards)), None);
         tracing::info!(%cluster, shards, "cluster bootstrapped");
         Ok((member_file, member))
     }
@@ -106,7 +107,7 @@ impl Member {
             let address = self.base.context.options.peer.to_string();
             group.initialize(&[(self.id(), address)]).await?;
         }
-        let mut leadership = group.leadership();
+        let mut leadership = group.watch_leadership();
         let leads = leadership.wait_for(|leadership| leadership.ready);
         let leads = tokio::time::timeout(ELECTION, leads).await;
         let cannot = |detail: &str| NodeError::System {
@@ -127,7 +128,7 @@ impl Member {
         let group = self.base.node.group(META_GROUP)?;
         let mut batch = WriteBatch::new();
         batch.set(reserved::TOPOLOGY, topology.encode());
-        group.propose(Arc::new(batch), ProposalBasis::Anything).await?;
+        group.propose(Arc::new(batch), ProposalPrecondition::Anything).await?;
         self.base.meta.install_topology(topology);
         Ok(())
     }

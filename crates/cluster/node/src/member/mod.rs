@@ -39,33 +39,33 @@ use crate::error::NodeError;
 use crate::files::identity_file::{IdentityFile, MembershipPhase, StoreContent};
 use crate::files::saved_topology;
 use crate::files::version_file::VersionFile;
-use crate::health::disk_speed::DiskSpeed;
+use crate::health::disk_speed::SyncLatencyTracker;
 use crate::health::local::LocalHealth;
 use crate::health::packet_loss::PacketLossWatcher;
 use crate::heartbeat::prober::PeerProber;
 use crate::heartbeat::sender::{self, HeartbeatSender};
 use crate::heartbeat::service::HeartbeatService;
-use crate::knowledge::{ClusterStateCache, KnownState};
-use crate::leadership::fitness::FitnessChecker;
+use crate::knowledge::{ClusterStateCache, KnownClusterState};
+use crate::leadership::fitness::LeaderEligibilityChecker;
 use crate::leadership::reports::LeaderReports;
-use crate::leadership::takeover::TimeMarkKeeper;
-use crate::leadership::time_marks::TimeMarks;
-use crate::leadership::transfer::{FitnessWatcher, LeadershipTransfers};
+use crate::leadership::takeover::TimeMarkRenewer;
+use crate::leadership::time_marks::ExpiryTimeMarks;
+use crate::leadership::transfer::{LeaderEligibilityWatcher, LeadershipTransfers};
 use crate::member::requests::PeerRequestHandler;
-use crate::membership::accidental_cluster::AccidentalClusterDetector;
-use crate::membership::addresses::AddressGuard;
+use crate::membership::accidental_cluster::AccidentalBootstrapDetector;
+use crate::membership::addresses::PeerAddressValidator;
 use crate::meta_client::MetaClient;
-use crate::meta_group::{MetaGroup, populate_roster, stored_topology};
+use crate::meta_group::{MetaGroup, populate_peer_registry, stored_topology};
 use crate::options::ClusterOptions;
-use crate::own_heartbeats::Heartbeats;
+use crate::own_heartbeats::OutgoingHeartbeatState;
 use crate::peers::Peers;
 use crate::placement::reconciler::Reconciler;
 use crate::placement::service::PlacementService;
-use crate::recovery::fencing::Fencer;
+use crate::recovery::fencing::FencingTask;
 use crate::recovery::service::RecoveryService;
 use crate::repair::comparison::ReplicaComparer;
 use crate::repair::differences::DivergenceTracker;
-use crate::repair::quarantine::Quarantiner;
+use crate::repair::quarantine::QuarantineTask;
 use crate::repair::repairer::Repairer;
 use crate::repair::replacement_request::ReplacementRequester;
 use crate::repair::rollback::{self, LogPositions, RollbackDetector};
@@ -75,7 +75,7 @@ use crate::shards::follower_reads::FollowerReads;
 use crate::shards::log_purge::LogPurger;
 use crate::shards::replicas::ReplicaMaintainer;
 use crate::shards::service::ReplicaService;
-use crate::shards::splitting::{self, SplitAdopter};
+use crate::shards::splitting::{self, ChildShardOpener};
 use crate::shards::startup_catch_up::StartupCatchUp;
 use crate::shared_clock::SharedClock;
 use crate::tasks::spawn;
@@ -87,10 +87,10 @@ use crate::{exclusion, reserved};
 pub struct Member {
     base: BaseComponents,
     /// The timestamps up to which the shards led by this node may treat keys as expired.
-    clocks: Arc<TimeMarks>,
+    clocks: Arc<ExpiryTimeMarks>,
     transfers: Arc<LeadershipTransfers>,
     reports: Arc<LeaderReports>,
-    addresses: Arc<AddressGuard>,
+    addresses: Arc<PeerAddressValidator>,
     rollback: Arc<RollbackDetector>,
     finalizer: Arc<UpgradeFinalizer>,
     follower_reads: Arc<FollowerReads>,
@@ -125,7 +125,7 @@ impl Member {
         }
         let identity = Identity { cluster, node, incarnation: identity_file.incarnation };
         if replicas == StoreContent::Corrupt {
-            context.store.record_hidden_keys();
+            context.store.mark_has_unreadable_keys();
         }
         context.shards.slots().set_sharding(shards);
         Member::assemble(context, identity_file, identity, reported).await
@@ -138,19 +138,19 @@ impl Member {
         identity: Identity,
         reported: Option<Topology>,
     ) -> Result<Arc<Member>, NodeError> {
-        context.shards.slots().most().ok_or(NodeError::NoCluster)?;
+        context.shards.slots().max_shards().ok_or(NodeError::NoCluster)?;
         let options = Arc::clone(&context.options);
-        let log_at_start = rollback::end_of_log(&context.store)?.0;
+        let log_at_start = rollback::log_end_sequence(&context.store)?.0;
         let positions = LogPositions::read(&options.data_dir, identity.cluster);
         let roster = PeerRegistry::default();
-        roster.exclude(exclusion::read(&options.data_dir, identity.cluster)?);
+        roster.exclude(exclusion::read_excluded_nodes(&options.data_dir, identity.cluster)?);
         if roster.is_excluded(identity.node) {
             return Err(NodeError::Refused(exclusion::exclusion_message(identity.node)));
         }
         let stored = match stored_topology(&context.store) {
             // Continue without the topology, because other nodes will send it and replace a corrupt
             // replica.
-            Err(error) if error.is_lost_topology() => {
+            Err(error) if error.is_topology_lost() => {
                 tracing::error!(%error, "failed to read the topology");
                 None
             }
@@ -158,13 +158,14 @@ impl Member {
         };
         let known = [reported, stored, saved_topology::read(&options.data_dir)];
         // The saved topology file may be left over from another cluster.
-        let known = known.into_iter().flatten().filter(|it| it.cluster().0 == identity.cluster.0);
+        let known =
+            known.into_iter().flatten().filter(|it| it.cluster_id().0 == identity.cluster.0);
         let known = known.max_by_key(Topology::epoch);
         let version_file = VersionFile::open(&options)?;
         if let Some(topology) = &known {
             options.newest_version.check_compatible_with(topology.version())?;
-            populate_roster(&roster, topology);
-            context.shards.slots().open(topology.shards().shards());
+            populate_peer_registry(&roster, topology);
+            context.shards.slots().add_shards(topology.shards().shards());
         }
         let watchdog = context.host.watchdog();
         let config = NodeConfig {
@@ -179,17 +180,18 @@ impl Member {
         let questions = Arc::new(PeerRequestHandler::default());
         let split = Arc::<Notify>::default();
         let repairs = Arc::<RepairCoordinator>::default();
-        let disk_speed = Arc::<DiskSpeed>::default();
+        let disk_speed = Arc::<SyncLatencyTracker>::default();
         let sharding = identity_file.phase.sharding().ok_or(NodeError::NoCluster)?;
         let store = observed_store(&context, &repairs, &disk_speed);
-        let store = splitting::follow_splits(store, context.shards.slots(), sharding, &split)?;
+        let store =
+            splitting::subscribe_to_splits(store, context.shards.slots(), sharding, &split)?;
         let handler = Some(Arc::clone(&questions) as Arc<dyn PeerHandler>);
         let node = Arc::new(start_node(&options, config, &store, handler).await?);
         let meta_group = node.group(META_GROUP).ok();
         let meta_term_at_start = meta_group.map_or(0, |it| it.status().leadership.term.0);
         let run = options.data_dir.random_nonzero();
         let shared_clock = Arc::new(SharedClock::new(context.store.clone(), options.timing));
-        let clocks = Arc::new(TimeMarks::new(
+        let clocks = Arc::new(ExpiryTimeMarks::new(
             context.store.clone(),
             Arc::clone(&context.shards),
             options.timing,
@@ -210,7 +212,7 @@ impl Member {
         ));
         let corruption = CorruptionReports::new(&context, &knowledge, &repairs, &identity_file);
         let rollback = RollbackDetector::new(&context, &node, &knowledge, positions, log_at_start);
-        let heartbeats = Arc::new(Heartbeats::new(run, meta_term_at_start));
+        let heartbeats = Arc::new(OutgoingHeartbeatState::new(run, meta_term_at_start));
         let base = BaseComponents {
             meta_client: Arc::new(MetaClient::new(&knowledge, &peers, &meta, &heartbeats)),
             corruption: Arc::new(corruption),
@@ -229,7 +231,7 @@ impl Member {
             health,
         };
         let member = Arc::new(Member::from_base(base, clocks, Arc::new(rollback), &split));
-        member.base.meta_client.set_responder(Arc::<Member>::downgrade(&member));
+        member.base.meta_client.set_local_handler(Arc::<Member>::downgrade(&member));
         // Pass the newest known topology to the server first, because the server treats the first
         // topology that it receives as the state before the restart. The local replica of the meta
         // group may initially report an older one.
@@ -249,18 +251,19 @@ impl Member {
     /// Builds the higher-level components on top of `base`.
     fn from_base(
         base: BaseComponents,
-        clocks: Arc<TimeMarks>,
+        clocks: Arc<ExpiryTimeMarks>,
         rollback: Arc<RollbackDetector>,
         split: &Arc<Notify>,
     ) -> Member {
         let BaseComponents { context, node, knowledge, peers, meta, health, .. } = &base;
-        let fitness = FitnessChecker::new(knowledge, peers, health);
+        let fitness = LeaderEligibilityChecker::new(knowledge, peers, health);
         let transfers = Arc::new(LeadershipTransfers::new(context, node, &clocks, fitness));
         let reports = Arc::new(LeaderReports::new(&base, &transfers));
         let differences = Arc::new(DivergenceTracker::read(context, knowledge.id()));
         let finalizer = Arc::new(UpgradeFinalizer::new(context, knowledge, meta, peers));
         let replicas = Arc::new(ReplicaService::new(&base, &clocks, split));
-        let addresses = Arc::new(AddressGuard::new(context, base.identity, node, knowledge));
+        let addresses =
+            Arc::new(PeerAddressValidator::new(context, base.identity, node, knowledge));
         let recovery = Arc::new(RecoveryService::new(&base, &addresses, &clocks, &replicas));
         let heartbeat = HeartbeatService::new(
             &base,
@@ -299,24 +302,25 @@ impl Member {
         spawn(HeartbeatSender::new(&self.heartbeat, contacts).run());
         spawn(PeerProber::new(&self.heartbeat).run());
         spawn(ReplicaMaintainer::new(&self.replicas).run());
-        spawn(SplitAdopter::new(&self.replicas).run());
+        spawn(ChildShardOpener::new(&self.replicas).run());
         spawn(UsageMeter::new(lifetime, context, node, knowledge, usages).run());
         spawn(LogPurger::new(lifetime, context, node, usages).run());
         spawn(Arc::clone(&self.rollback).save_positions(Arc::clone(lifetime)));
-        spawn(TimeMarkKeeper::new(lifetime, node, knowledge, clocks, transfers, corruption).run());
-        spawn(FitnessWatcher::new(lifetime, health, transfers).run());
+        spawn(TimeMarkRenewer::new(lifetime, node, knowledge, clocks, transfers, corruption).run());
+        spawn(LeaderEligibilityWatcher::new(lifetime, health, transfers).run());
         spawn(PacketLossWatcher::new(lifetime, node, knowledge, peers, health).run());
         spawn(Scrubber::new(lifetime, context, repairs, corruption).run());
         spawn(Repairer::new(&self.repair).run());
         spawn(ReplicaComparer::new(&self.repair).run());
-        spawn(Quarantiner::new(lifetime, context, node, repairs, corruption, health).run());
+        spawn(QuarantineTask::new(lifetime, context, node, repairs, corruption, health).run());
         spawn(ReplacementRequester::new(&self.repair).run());
         spawn(Reconciler::new(&self.placement).run());
-        spawn(Fencer::new(&self.recovery, contacts).run());
+        spawn(FencingTask::new(&self.recovery, contacts).run());
         spawn(Arc::clone(&self.finalizer).run(Arc::clone(lifetime)));
         if knowledge.is_single_node() {
             spawn(
-                AccidentalClusterDetector::new(lifetime, context, node, knowledge, contacts).run(),
+                AccidentalBootstrapDetector::new(lifetime, context, node, knowledge, contacts)
+                    .run(),
             );
         }
         // A simulated node skips the readiness tracking, because no service manager is waiting for
@@ -347,15 +351,15 @@ impl Member {
     }
 
     /// Returns the replication traffic of this node since the previous call.
-    pub fn take_traffic(&self) -> aryavarth_replication::Traffic {
-        self.base.node.take_traffic()
+    pub fn take_traffic_stats(&self) -> aryavarth_replication::TrafficStats {
+        self.base.node.take_traffic_stats()
     }
 
     pub fn timing(&self) -> Timing {
         self.base.context.options.timing
     }
 
-    fn known(&self) -> MutexGuard<'_, KnownState> {
+    fn known(&self) -> MutexGuard<'_, KnownClusterState> {
         self.base.knowledge.lock()
     }
 }
@@ -379,7 +383,7 @@ async fn start_node(
 fn observed_store(
     context: &NodeContext,
     repairs: &Arc<RepairCoordinator>,
-    disk_speed: &Arc<DiskSpeed>,
+    disk_speed: &Arc<SyncLatencyTracker>,
 ) -> EngineStore {
     let alarm = Arc::clone(repairs);
     let host = Arc::clone(&context.host);

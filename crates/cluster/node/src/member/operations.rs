@@ -20,8 +20,8 @@ use crate::recovery::{self, RecoverySummary};
 impl Member {
     /// Returns the failure that has stopped the store from accepting writes, if any.
     #[cfg(feature = "simulated-cluster")]
-    pub fn failure(&self) -> Option<aryavarth::Error> {
-        self.base.node.failure()
+    pub fn storage_failure(&self) -> Option<aryavarth::Error> {
+        self.base.node.storage_failure()
     }
 
     pub fn topology(&self) -> Option<Arc<Topology>> {
@@ -39,12 +39,12 @@ impl Member {
     }
 
     /// Returns whether the known topology includes all changes made before this node started.
-    pub fn confirm_topology(&self) -> bool {
-        self.base.meta.confirm_topology()
+    pub fn check_topology_current(&self) -> bool {
+        self.base.meta.check_topology_current()
     }
 
     pub fn repair_counts(&self) -> &RepairCounts {
-        self.base.corruption.counts()
+        self.base.corruption.repair_counts()
     }
 
     /// Returns how many milliseconds this host's wall clock is ahead of the majority's, if known.
@@ -53,8 +53,8 @@ impl Member {
     }
 
     /// Returns the number of replicas that have not caught up since startup.
-    pub fn replicas_behind(&self) -> usize {
-        self.base.health.replicas_behind()
+    pub fn lagging_replica_count(&self) -> usize {
+        self.base.health.lagging_replica_count()
     }
 
     /// Returns whether local replicas have stopped because the disk is full.
@@ -128,8 +128,8 @@ impl Member {
 
     /// Returns whether `voter` of the meta group reports that it is not receiving this node's
     /// heartbeats.
-    pub(crate) fn are_heartbeats_missed_by(&self, voter: NodeId) -> bool {
-        relay::misses_heartbeats(&self.known(), voter, self.id())
+    pub(crate) fn is_reported_missing_by(&self, voter: NodeId) -> bool {
+        relay::is_missing_heartbeats(&self.known(), voter, self.id())
     }
 
     pub(crate) fn uptime(&self) -> Duration {

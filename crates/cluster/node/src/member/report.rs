@@ -5,14 +5,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_replication::Timeout;
-use aryavarth_topology::shared::ProfileGroup;
+use aryavarth_topology::shared::ConfigProfileGroup;
 use aryavarth_topology::{
     META_GROUP, Node, NodeId, NodeName, Reachability, Replicas, ShardId, Topology, Usage,
 };
 use tokio::time::timeout;
 
 use crate::error::NodeError;
-use crate::health::assessment::HealthEvidence;
+use crate::health::assessment::HealthObservations;
 use crate::health::profiles;
 use crate::heartbeat::receiver;
 use crate::knowledge::is_meta_voter;
@@ -20,7 +20,7 @@ use crate::knowledge::last_seen::leaders;
 use crate::member::Member;
 use crate::messages::{HeartbeatResponse, PeerRequest, PeerResponse};
 use crate::status::{ClusterStatus, MoveStatus, NodeStatus, ShardStatus};
-use crate::timeouts::PROMPT_TIMEOUT;
+use crate::timeouts::QUICK_REQUEST_TIMEOUT;
 use crate::upgrade;
 
 /// How long the status waits for the leader of the meta group.
@@ -31,7 +31,7 @@ impl Member {
         let topology = self.topology().ok_or(NodeError::NoCluster)?;
         let news = overview(self, &topology).await;
         let lacks_heartbeats = news.is_none() && !is_meta_voter(&self.known(), self.id());
-        let news = news.unwrap_or_else(|| receiver::overview(&self.heartbeat));
+        let news = news.unwrap_or_else(|| receiver::cluster_overview(&self.heartbeat));
         let topology = match news.topology.as_deref().map(Topology::decode) {
             Some(Ok(newer)) => Arc::new(newer),
             _ => topology,
@@ -49,7 +49,7 @@ impl Member {
     pub(crate) async fn collect_config_profiles(
         &self,
         status: &ClusterStatus,
-    ) -> Vec<ProfileGroup> {
+    ) -> Vec<ConfigProfileGroup> {
         profiles::collect(&self.base.context.host, &self.base.peers, status).await
     }
 }
@@ -69,8 +69,11 @@ async fn overview(member: &Member, topology: &Topology) -> Option<HeartbeatRespo
         member.leader_of(META_GROUP) != Some(**voter) && member.known().is_reachable(**voter)
     });
     if let Some(voter) = other
-        && let Ok(PeerResponse::News(news)) =
-            member.base.peers.send_request(*voter, &PeerRequest::Overview, PROMPT_TIMEOUT).await
+        && let Ok(PeerResponse::News(news)) = member
+            .base
+            .peers
+            .send_request(*voter, &PeerRequest::Overview, QUICK_REQUEST_TIMEOUT)
+            .await
     {
         return Some(*news);
     }
@@ -79,7 +82,7 @@ async fn overview(member: &Member, topology: &Topology) -> Option<HeartbeatRespo
 
 struct Report<'n> {
     myself: NodeId,
-    evidence: HealthEvidence<'n>,
+    evidence: HealthObservations<'n>,
 }
 
 impl<'n> Report<'n> {
@@ -99,7 +102,7 @@ impl<'n> Report<'n> {
         let millis = Duration::from_millis;
         let silent_for = news.silent_ms.iter().map(|(node, ms)| (NodeId(*node), millis(*ms)));
         let leaderless = news.leaderless_ms.iter().map(|(it, ms)| (ShardId(*it), millis(*ms)));
-        let evidence = HealthEvidence {
+        let evidence = HealthObservations {
             topology,
             timing: member.timing(),
             heartbeats: heartbeats.collect(),
@@ -122,17 +125,17 @@ impl<'n> Report<'n> {
     }
 
     fn status(&self) -> ClusterStatus {
-        let HealthEvidence { topology, heartbeats, .. } = &self.evidence;
+        let HealthObservations { topology, heartbeats, .. } = &self.evidence;
         let recent_heartbeat =
             |node| heartbeats.get(&node).copied().filter(|_| self.evidence.is_reachable(node));
         let shards: Vec<_> = topology.groups().map(|(id, group)| self.shard(id, group)).collect();
         ClusterStatus {
-            cluster: topology.cluster().to_string(),
+            cluster: topology.cluster_id().to_string(),
             epoch: topology.epoch().0,
             summary: self.evidence.summary(),
             mode: topology.mode(),
             cluster_version: topology.version(),
-            upgrade: upgrade::progress(topology, recent_heartbeat),
+            upgrade: upgrade::upgrade_status(topology, recent_heartbeat),
             replication_factor: topology.replication_factor().get(),
             meta_leader: self.evidence.led.get(&META_GROUP).map(|(node, _)| node.0),
             leader_zone: topology.leader_zone().map(|zone| zone.to_string()),
@@ -143,7 +146,7 @@ impl<'n> Report<'n> {
     }
 
     fn node(&self, node: &Node, shards: &[ShardStatus]) -> NodeStatus {
-        let HealthEvidence { topology, heartbeats, node_reachability, silent_for, led, .. } =
+        let HealthObservations { topology, heartbeats, node_reachability, silent_for, led, .. } =
             &self.evidence;
         let heartbeat = heartbeats.get(&node.id);
         let reachability =
@@ -153,7 +156,7 @@ impl<'n> Report<'n> {
         let leading = shards.iter().filter(|shard| shard.leader == Some(node.id.0));
         NodeStatus {
             id: node.id.0,
-            name: NodeName::from_ids(topology.cluster(), node.id).to_string(),
+            name: NodeName::from_ids(topology.cluster_id(), node.id).to_string(),
             client: node.client.to_string(),
             peer: node.peer.to_string(),
             zone: node.zone.as_ref().map(ToString::to_string),
@@ -166,7 +169,7 @@ impl<'n> Report<'n> {
             .to_owned(),
             silent_seconds: silent.map(Duration::as_secs),
             myself: node.id == self.myself,
-            shards: topology.groups_of(node.id).count(),
+            shards: topology.groups_on_node(node.id).count(),
             leads: led.values().filter(|(leader, _)| *leader == node.id).count(),
             data_bytes: held.filter_map(|it| it.data_bytes).reduce(u64::saturating_add),
             commands_per_second: leading
@@ -184,13 +187,13 @@ impl<'n> Report<'n> {
 
     fn shard(&self, shard: ShardId, group: &Replicas) -> ShardStatus {
         let led = self.evidence.led.get(&shard);
-        let slots = self.evidence.topology.shards().slots_of(shard);
+        let slots = self.evidence.topology.shards().shard_slots(shard);
         let moving = group.running.as_ref().map(|step| MoveStatus {
             add: step.add.iter().map(|node| node.0).collect(),
             remove: step.remove.iter().map(|node| node.0).collect(),
         });
         let is_current =
-            |usage: &Usage| usage.width == self.evidence.topology.shards().range_count(shard);
+            |usage: &Usage| usage.width == self.evidence.topology.shards().slot_range_count(shard);
         let usage = led.and_then(|(_, led)| led.usage).filter(is_current).unwrap_or_default();
         ShardStatus {
             shard: shard.0,

@@ -14,9 +14,10 @@ use crate::host::BoxedFuture;
 use crate::member::Member;
 use crate::membership::admission;
 use crate::messages::{
-    CLIENT_REQUESTS, PeerRequest, PeerResponse, decode, encode, reason, retry_later,
+    CLIENT_REQUESTS, PeerRequest, PeerResponse, decode, encode, encode_retry_response,
+    message_without_retry_hint,
 };
-use crate::meta_client::Responder;
+use crate::meta_client::LocalRequestHandler;
 use crate::placement::{admin_requests, orders};
 use crate::recovery::{fencing, survivor};
 use crate::repair::messages::{self as repair_messages, REPAIR_REQUEST};
@@ -44,7 +45,7 @@ impl PeerHandler for PeerRequestHandler {
         let Some(member) = self.member() else {
             return refuse("the node is starting");
         };
-        if member.base.node.roster().is_excluded(from) {
+        if member.base.node.peer_registry().is_excluded(from) {
             return Box::pin(std::future::ready(exclusion::rejection_response(from, &body)));
         }
         if body.first() == Some(&REPAIR_REQUEST) {
@@ -85,7 +86,7 @@ impl PeerHandler for PeerRequestHandler {
                     }
                 }
                 Some(PeerRequest::Progress(node)) => {
-                    PeerResponse::Progress(member.rollback.progress_of(NodeId(node)))
+                    PeerResponse::Progress(member.rollback.node_log_progress(NodeId(node)))
                 }
                 Some(claim @ PeerRequest::Claim(_)) => member.answer(member.id(), claim).await,
                 Some(PeerRequest::Recovered(notice)) => {
@@ -120,10 +121,10 @@ impl PeerHandler for PeerRequestHandler {
 }
 
 fn refuse(why: &str) -> BoxedFuture<Bytes> {
-    Box::pin(std::future::ready(retry_later(why)))
+    Box::pin(std::future::ready(encode_retry_response(why)))
 }
 
-impl Responder for Member {
+impl LocalRequestHandler for Member {
     fn respond(self: Arc<Self>, question: PeerRequest) -> BoxedFuture<PeerResponse> {
         Box::pin(async move { self.answer(self.id(), question).await })
     }
@@ -146,13 +147,14 @@ impl Member {
             }
             PeerRequest::Health => return PeerResponse::Health(self.base.health.report()),
             PeerRequest::Progress(node) => {
-                return PeerResponse::Progress(self.rollback.progress_of(NodeId(node)));
+                return PeerResponse::Progress(self.rollback.node_log_progress(NodeId(node)));
             }
             PeerRequest::Overview => {
-                return PeerResponse::News(Box::new(receiver::overview(&self.heartbeat)));
+                return PeerResponse::News(Box::new(receiver::cluster_overview(&self.heartbeat)));
             }
             PeerRequest::Prepare { shard, epoch } => {
-                return orders::prepare(&self.placement, ShardId(shard), epoch).await;
+                return orders::confirm_replica_prepared(&self.placement, ShardId(shard), epoch)
+                    .await;
             }
             PeerRequest::Members(shard) => self
                 .reports
@@ -161,8 +163,14 @@ impl Member {
             PeerRequest::Join(applicant) => {
                 let BaseComponents { context, node, lifetime, knowledge, meta, .. } = &self.base;
                 let addresses = &self.addresses;
-                let admission =
-                    admission::Admission { context, node, lifetime, knowledge, meta, addresses };
+                let admission = admission::JoinRequestHandler {
+                    context,
+                    node,
+                    lifetime,
+                    knowledge,
+                    meta,
+                    addresses,
+                };
                 admission.admit(&applicant).await.map(PeerResponse::Welcome)
             }
             PeerRequest::Claim(claim) => {
@@ -217,6 +225,6 @@ fn error_response(error: &NodeError) -> PeerResponse {
         NodeError::Refused(_) | NodeError::Topology(_) | NodeError::NotNow { .. } => {
             PeerResponse::Refused(error.to_string())
         }
-        error => PeerResponse::Later(reason(error)),
+        error => PeerResponse::Later(message_without_retry_hint(error)),
     }
 }

@@ -32,7 +32,7 @@ const RESERVED_KEYS: usize = 100_000;
 
 /// A background task that looks for signs of an accidental bootstrap while this node is the only
 /// member of its cluster.
-pub(crate) struct AccidentalClusterDetector {
+pub(crate) struct AccidentalBootstrapDetector {
     lifetime: Arc<ShutdownState>,
     context: NodeContext,
     node: Arc<Node>,
@@ -41,15 +41,15 @@ pub(crate) struct AccidentalClusterDetector {
     contacts: Arc<[String]>,
 }
 
-impl AccidentalClusterDetector {
+impl AccidentalBootstrapDetector {
     pub(crate) fn new(
         lifetime: &Arc<ShutdownState>,
         context: &NodeContext,
         node: &Arc<Node>,
         knowledge: &Arc<ClusterStateCache>,
         contacts: &Arc<[String]>,
-    ) -> AccidentalClusterDetector {
-        AccidentalClusterDetector {
+    ) -> AccidentalBootstrapDetector {
+        AccidentalBootstrapDetector {
             lifetime: Arc::clone(lifetime),
             context: context.clone(),
             node: Arc::clone(node),
@@ -101,7 +101,7 @@ impl AccidentalClusterDetector {
     }
 
     fn detect_request_from_other_cluster(&self) -> Option<String> {
-        let (cluster, node) = self.node.roster().identity_expected_by_peer()?;
+        let (cluster, node) = self.node.peer_registry().identity_expected_by_peer()?;
         Some(format!(
             "cluster {cluster} has a node {node} at this address, and this directory is a cluster of its own: \
              if the volume of that node is not mounted, mount it. Otherwise move this directory away, start with --join \
@@ -126,7 +126,7 @@ impl AccidentalClusterDetector {
     fn has_client_keys(&self) -> bool {
         // Skip the default keyspace, which comes first, because its count includes the reserved
         // keys.
-        let others = self.context.store.estimated_keyspaces().into_iter().skip(1);
+        let others = self.context.store.keyspaces_with_estimated_len().into_iter().skip(1);
         let mut has = others.map(|keyspace| keyspace.len).sum::<u64>() > 0;
         let show = |entry: EntryRef<'_>| has |= !reserved::is_reserved(entry.key);
         // The scan limit exceeds the number of reserved keys, so the scan reaches a client key if

@@ -47,11 +47,11 @@ use crate::membership::claims::resolve;
 use crate::messages::PeerRequest;
 use crate::messages::addresses::{AddressClaim, ClaimVerdict};
 use crate::peers::Peers;
-use crate::timeouts::{FAILURE_TIMEOUT, PROMPT_TIMEOUT};
+use crate::timeouts::{FAILURE_TIMEOUT, QUICK_REQUEST_TIMEOUT};
 
 /// Decides at which peer address this member accepts each other node, so that a copied data
 /// directory cannot impersonate its original.
-pub(crate) struct AddressGuard {
+pub(crate) struct PeerAddressValidator {
     context: NodeContext,
     identity: Identity,
     node: Arc<Node>,
@@ -73,14 +73,14 @@ struct GuardState {
     awaited: NodeSet,
 }
 
-impl AddressGuard {
+impl PeerAddressValidator {
     pub(crate) fn new(
         context: &NodeContext,
         identity: Identity,
         node: &Arc<Node>,
         knowledge: &Arc<ClusterStateCache>,
-    ) -> AddressGuard {
-        AddressGuard {
+    ) -> PeerAddressValidator {
+        PeerAddressValidator {
             context: context.clone(),
             identity,
             node: Arc::clone(node),
@@ -91,7 +91,7 @@ impl AddressGuard {
 
     /// Enables the evaluation of address claims. `contacts` are the entries of the `join` setting.
     pub(crate) fn start_evaluating_claims(&self, contacts: &Arc<[String]>) {
-        let has_moved = self.own_claim().has_moved;
+        let has_moved = self.local_address_claim().has_moved;
         let topology = self.knowledge.topology();
         let mut state = self.state.lock();
         state.contacts = Some(Arc::clone(contacts));
@@ -105,9 +105,13 @@ impl AddressGuard {
     }
 
     /// Returns the identity and peer address that this node presents to other members.
-    pub(crate) fn own_claim(&self) -> AddressClaim {
+    pub(crate) fn local_address_claim(&self) -> AddressClaim {
         let topology = self.knowledge.topology();
-        AddressClaim::for_process(self.identity, self.context.options.peer, topology.as_deref())
+        AddressClaim::build_address_claim(
+            self.identity,
+            self.context.options.peer,
+            topology.as_deref(),
+        )
     }
 
     /// Records that a heartbeat was exchanged with `node`. A node that is still at its old address
@@ -115,7 +119,7 @@ impl AddressGuard {
     pub(crate) fn record_contact(&self, node: NodeId) {
         let mut state = self.state.lock();
         if state.awaited.remove(&node)
-            && self.node.roster().address(node).as_ref() == state.old_addresses.get(&node)
+            && self.node.peer_registry().address(node).as_ref() == state.old_addresses.get(&node)
         {
             state.awaited.clear();
         }
@@ -149,11 +153,14 @@ impl AddressGuard {
         let has_stayed = is_removed(&topology, node) && !claim.has_moved;
         let has_evidence = has_stayed || self.has_evidence(&topology, node, claim.peer).await;
         if has_evidence && self.bind(node, claim.peer) {
-            return Ok(ClaimVerdict::Accepted(self.own_claim()));
+            return Ok(ClaimVerdict::Accepted(self.local_address_claim()));
         }
         self.record_claimant(node, claim.peer);
         let member = self.context.options.client.to_string();
-        Ok(ClaimVerdict::Unconfirmed { registered: self.node.roster().address(node), member })
+        Ok(ClaimVerdict::Unconfirmed {
+            registered: self.node.peer_registry().address(node),
+            member,
+        })
     }
 
     /// Accepts a member that has answered at an entry of this node's `join` setting, which may be a
@@ -209,7 +216,8 @@ impl AddressGuard {
         // Failures are ignored, because a member that misses the request learns the address from
         // any node that it accepts. If there is no such node, it reports the unconfirmed claim in
         // its own status.
-        join_all(others.map(|other| peers.send_request(other.id, &request, PROMPT_TIMEOUT))).await;
+        join_all(others.map(|other| peers.send_request(other.id, &request, QUICK_REQUEST_TIMEOUT)))
+            .await;
         Ok(())
     }
 
@@ -243,7 +251,7 @@ impl AddressGuard {
         if node == self.identity.node {
             return Some(self.context.options.peer.to_string());
         }
-        let address = self.node.roster().address(node)?;
+        let address = self.node.peer_registry().address(node)?;
         let answering = self.node.fetch_identity(&address).await.ok()?;
         (answering.node == node).then_some(address)
     }
@@ -271,7 +279,7 @@ impl AddressGuard {
     /// Returns whether there is evidence, independent of the claim itself, that `node` is at
     /// address `peer`.
     async fn has_evidence(&self, topology: &Topology, node: NodeId, peer: SocketAddr) -> bool {
-        let bound = self.node.roster().address(node);
+        let bound = self.node.peer_registry().address(node);
         let registered = topology.node(node);
         let known_addresses = [bound.clone(), registered.map(|it| it.peer.to_string())];
         let contacts = {
@@ -307,7 +315,7 @@ impl AddressGuard {
     /// another address.
     fn bind(&self, node: NodeId, peer: SocketAddr) -> bool {
         let address = peer.to_string();
-        if self.node.roster().address(node).as_ref() == Some(&address) {
+        if self.node.peer_registry().address(node).as_ref() == Some(&address) {
             return true;
         }
         let mut known = self.knowledge.lock();
@@ -317,7 +325,7 @@ impl AddressGuard {
         known.claimants.forget(node);
         drop(known);
         tracing::info!("node {node} is accepted at its new address {address}");
-        self.node.roster().set_address(node, address);
+        self.node.peer_registry().set_address(node, address);
         let mut state = self.state.lock();
         state.confirmed.remove(&node);
         state.awaited.remove(&node);

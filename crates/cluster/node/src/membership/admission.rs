@@ -25,31 +25,31 @@ use tokio::time::Instant;
 use crate::context::NodeContext;
 use crate::error::NodeError;
 use crate::exclusion;
-use crate::knowledge::redundancy::{only_replica_message, shard_with_only_replica_on};
-use crate::knowledge::{ClusterStateCache, KnownState};
+use crate::knowledge::redundancy::{find_sole_replica_shard, sole_replica_error_message};
+use crate::knowledge::{ClusterStateCache, KnownClusterState};
 use crate::lifetime::ShutdownState;
-use crate::membership::addresses::AddressGuard;
+use crate::membership::addresses::PeerAddressValidator;
 use crate::messages::addresses::{AddressClaim, ClaimVerdict};
-use crate::messages::{JoinAcceptance, JoinApplicant, ReplacedNode};
+use crate::messages::{JoinAcceptedResponse, JoinCandidate, ReplacedNode};
 use crate::meta_group::MetaGroup;
 use crate::timeouts::FAILURE_TIMEOUT;
 
 /// Handles join requests on the leader of the meta group.
-pub(crate) struct Admission<'m> {
+pub(crate) struct JoinRequestHandler<'m> {
     pub context: &'m NodeContext,
     pub node: &'m Node,
     pub lifetime: &'m ShutdownState,
     pub knowledge: &'m ClusterStateCache,
     pub meta: &'m MetaGroup,
-    pub addresses: &'m AddressGuard,
+    pub addresses: &'m PeerAddressValidator,
 }
 
-impl Admission<'_> {
+impl JoinRequestHandler<'_> {
     /// Adds a new node to the cluster. A repeated request returns the same node id.
     pub(crate) async fn admit(
         &self,
-        applicant: &JoinApplicant,
-    ) -> Result<JoinAcceptance, NodeError> {
+        applicant: &JoinCandidate,
+    ) -> Result<JoinAcceptedResponse, NodeError> {
         check_authenticated(self.context)?;
         if let Some(topology) = self.knowledge.topology() {
             applicant.newest_version.check_compatible_with(topology.version())?;
@@ -96,8 +96,8 @@ impl Admission<'_> {
             changed => changed?,
         };
         let node = find(&topology).ok_or(NodeError::NoLeader)?.id;
-        let ClusterId(cluster) = topology.cluster();
-        Ok(JoinAcceptance { cluster, node: node.0, topology: topology.encode() })
+        let ClusterId(cluster) = topology.cluster_id();
+        Ok(JoinAcceptedResponse { cluster, node: node.0, topology: topology.encode() })
     }
 
     /// Checks that this node can connect to the joining node, which would otherwise be assigned
@@ -138,7 +138,7 @@ impl Admission<'_> {
     async fn remove_replaced(
         &self,
         former: ReplacedNode,
-        applicant: &JoinApplicant,
+        applicant: &JoinCandidate,
     ) -> Result<(), NodeError> {
         let ReplacedNode { node, incarnation, cluster, has_moved } = former;
         let topology = self.knowledge.topology().ok_or(NodeError::NoCluster)?;
@@ -189,7 +189,7 @@ pub(crate) fn check_authenticated(context: &NodeContext) -> Result<(), NodeError
     Ok(())
 }
 
-impl KnownState {
+impl KnownClusterState {
     /// Checks that, without `node`, every Raft group keeps a quorum and an intact replica to
     /// rebuild from. Nodes that already have permission to leave are not counted.
     pub(crate) fn check_removable(
@@ -197,19 +197,19 @@ impl KnownState {
         topology: &Topology,
         node: NodeId,
     ) -> Result<(), NodeError> {
-        if let Some(shard) = shard_with_only_replica_on(topology, node) {
-            return Err(NodeError::Refused(only_replica_message(node, shard)));
+        if let Some(shard) = find_sole_replica_shard(topology, node) {
+            return Err(NodeError::Refused(sole_replica_error_message(node, shard)));
         }
         let stays = |other: &&NodeId| {
             **other != node
                 && self.is_responsive(**other)
-                && topology.corruption(**other) != Some(CorruptionState::Goes)
+                && topology.corruption_state(**other) != Some(CorruptionState::Goes)
         };
         for (shard, voters) in electorates_with(topology, node) {
             let others: Vec<&NodeId> = voters.iter().filter(stays).collect();
             let why = if others.len() * 2 <= voters.len() {
                 "too few other replicas answer: start their nodes"
-            } else if others.iter().all(|other| topology.corruption(**other).is_some()) {
+            } else if others.iter().all(|other| topology.corruption_state(**other).is_some()) {
                 "all other replicas that answer are on corrupt nodes, too"
             } else {
                 continue;
@@ -262,7 +262,7 @@ mod tests {
 
     /// Builds a view of a five-node cluster in which only the `answering` nodes are reachable and
     /// shard 1 has the given voters.
-    fn known(voters: impl IntoIterator<Item = u64>, answering: &[u64]) -> KnownState {
+    fn known(voters: impl IntoIterator<Item = u64>, answering: &[u64]) -> KnownClusterState {
         let cluster = ClusterId(7);
         let shards = ShardCount::new(2).unwrap();
         let mut topology =
@@ -279,10 +279,10 @@ mod tests {
         adopt(2, set(&mut (3..=5)));
         let node_reachability =
             answering.iter().map(|id| (NodeId(*id), Reachability::Reachable)).collect();
-        KnownState {
+        KnownClusterState {
             topology: Some(Arc::new(topology)),
             node_reachability,
-            ..KnownState::default()
+            ..KnownClusterState::default()
         }
     }
 

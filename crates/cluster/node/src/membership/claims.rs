@@ -40,7 +40,7 @@ use crate::timeouts::FAILURE_TIMEOUT;
 
 /// Name of the marker file that records that the cluster has rejected this data directory at its
 /// new address.
-pub(crate) const UNCONFIRMED_MARK: &str = "cluster.unconfirmed";
+pub(crate) const UNCONFIRMED_MARKER_FILE: &str = "cluster.unconfirmed";
 const MARK_TEXT: &str =
     "The cluster has not accepted this directory at its new address, so it may be a copy.\n";
 /// How long a member may take to answer a claim, including its own name lookups.
@@ -57,7 +57,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 impl AddressClaim {
     /// Builds the claim of a process that listens at `peer`, using `topology` to determine whether
     /// its address has changed.
-    pub(crate) fn for_process(
+    pub(crate) fn build_address_claim(
         identity: Identity,
         peer: SocketAddr,
         topology: Option<&Topology>,
@@ -99,10 +99,10 @@ pub(crate) async fn await_acceptance(
     let Some((identity, topology)) = identity.zip(saved_topology::read(data_dir)) else {
         return Ok(());
     };
-    let claim = AddressClaim::for_process(identity, options.peer, Some(&topology));
-    let is_marked = || Ok::<_, NodeError>(data_dir.read(UNCONFIRMED_MARK)?.is_some());
+    let claim = AddressClaim::build_address_claim(identity, options.peer, Some(&topology));
+    let is_marked = || Ok::<_, NodeError>(data_dir.read(UNCONFIRMED_MARKER_FILE)?.is_some());
     if !claim.has_moved {
-        return if is_marked()? { data_dir.remove(UNCONFIRMED_MARK) } else { Ok(()) };
+        return if is_marked()? { data_dir.remove(UNCONFIRMED_MARKER_FILE) } else { Ok(()) };
     }
     let node = identity.node;
     let old_address = topology.node(node).map(|it| it.peer.to_string()).unwrap_or_default();
@@ -111,7 +111,8 @@ pub(crate) async fn await_acceptance(
     loop {
         let others = topology.nodes().filter(|other| other.id != node);
         let mut targets: BTreeSet<String> = others.map(|other| other.peer.to_string()).collect();
-        let contacts = join_all(start.contacts().iter().map(|name| resolve(options, name))).await;
+        let contacts =
+            join_all(start.seed_addresses().iter().map(|name| resolve(options, name))).await;
         targets.extend(contacts.iter().flatten().map(SocketAddr::to_string));
         // Use a shorter timeout for the old address, which often drops packets after a node has
         // moved.
@@ -133,12 +134,12 @@ pub(crate) async fn await_acceptance(
         };
         if deserves_mark
             && !is_marked()?
-            && let Err(error) = data_dir.replace(UNCONFIRMED_MARK, MARK_TEXT.as_bytes())
+            && let Err(error) = data_dir.replace(UNCONFIRMED_MARKER_FILE, MARK_TEXT.as_bytes())
         {
-            tracing::warn!(%error, "failed to write {UNCONFIRMED_MARK}");
+            tracing::warn!(%error, "failed to write {UNCONFIRMED_MARKER_FILE}");
         }
         let reason = match verdict {
-            Some(ClaimVerdict::Accepted(_)) => return data_dir.remove(UNCONFIRMED_MARK),
+            Some(ClaimVerdict::Accepted(_)) => return data_dir.remove(UNCONFIRMED_MARKER_FILE),
             Some(ClaimVerdict::Removed(why)) => return Err(NodeError::Refused(why)),
             Some(ClaimVerdict::Duplicate { running_at }) => {
                 let directory = data_dir.directory().to_owned();
@@ -154,7 +155,7 @@ pub(crate) async fn await_acceptance(
                 "no member answers, and the cluster has not accepted this directory before. If it is a copy, stop \
                  the process and make a separate cluster of it with `aryavarth cluster fork`. If all nodes have \
                  moved, delete {}",
-                data_dir.directory().join(UNCONFIRMED_MARK).display()
+                data_dir.directory().join(UNCONFIRMED_MARKER_FILE).display()
             ),
             None => {
                 tracing::warn!(

@@ -4,7 +4,7 @@
 //! caught up. The stopping node therefore evaluates the other replicas by the same rules as the
 //! cluster status, but with fresh reports from the leaders. The replicas must also have every entry
 //! that was committed when shutdown was requested, because a burst of writes takes seconds to show
-//! up as replication delay. During the wait, the leaders [throttle writes](Group::announce_stop) so
+//! up as replication delay. During the wait, the leaders [throttle writes](Group::announce_shutdown) so
 //! that the lagging replicas can catch up.
 //!
 //! The node waits only for replicas that are running. Otherwise it would be impossible to shut down
@@ -18,14 +18,14 @@ use aryavarth_topology::{NodeId, ShardId, group_name};
 use tokio::time::{Instant, timeout};
 
 use crate::base::BaseComponents;
-use crate::health::assessment::missing_reason_from_report;
+use crate::health::assessment::missing_replica_reason;
 use crate::knowledge::ClusterStateCache;
 use crate::leadership::reports::LeaderReports;
 use crate::lifetime::ShutdownState;
 use crate::messages::{LeaderReport, PeerRequest, PeerResponse};
 use crate::peers::Peers;
 use crate::tasks::spawn;
-use crate::timeouts::PROMPT_TIMEOUT;
+use crate::timeouts::QUICK_REQUEST_TIMEOUT;
 
 /// Maximum time that shutdown waits for other replicas. The systemd unit and the Helm chart allow
 /// two minutes more than this.
@@ -96,7 +96,7 @@ async fn await_groups(stop: &Arc<GracefulStop>) -> bool {
 }
 
 async fn await_group(stop: Arc<GracefulStop>, group: Group) -> bool {
-    group.announce_stop();
+    group.announce_shutdown();
     let goal = group.status().committed.map(|id| id.index.0);
     let begun = Instant::now();
     let mut interval = FIRST_INTERVAL;
@@ -143,7 +143,7 @@ async fn quorum_readiness(
     let mut late = Vec::new();
     for node in led.voters.iter().copied().map(NodeId).filter(|node| *node != stop.knowledge.id()) {
         let lag = led.lag.get(&node.0).copied().unwrap_or(0);
-        match missing_reason_from_report(&led, node, stop.knowledge.timing()) {
+        match missing_replica_reason(&led, node, stop.knowledge.timing()) {
             None if led.last.and_then(|last| last.checked_sub(lag)) >= goal => ready += 1,
             _ => late.push(node),
         }
@@ -161,7 +161,7 @@ async fn quorum_readiness(
 }
 
 async fn report(stop: &GracefulStop, group: &Group) -> Option<LeaderReport> {
-    let leader = group.leadership().borrow().leader.as_ref()?.node;
+    let leader = group.watch_leadership().borrow().leader.as_ref()?.node;
     if leader == stop.knowledge.id() {
         return stop.reports.for_shard(group.shard()).ok();
     }
@@ -189,7 +189,7 @@ async fn can_catch_up(stop: &GracefulStop, node: NodeId, shard: ShardId) -> bool
 }
 
 async fn ask(stop: &GracefulStop, node: NodeId, question: &PeerRequest) -> Option<PeerResponse> {
-    timeout(ANSWER_TIMEOUT, stop.peers.send_request(node, question, PROMPT_TIMEOUT))
+    timeout(ANSWER_TIMEOUT, stop.peers.send_request(node, question, QUICK_REQUEST_TIMEOUT))
         .await
         .ok()?
         .ok()

@@ -15,8 +15,8 @@ use crate::error::NodeError;
 use crate::files::identity_file::{IdentityFile, MembershipPhase, StoreContent};
 use crate::files::saved_topology;
 use crate::messages::{
-    JoinAcceptance, JoinApplicant, PeerRequest, PeerResponse, ReplacedNode, WaitingNode, decode,
-    encode, retry_later,
+    JoinAcceptedResponse, JoinCandidate, PeerRequest, PeerResponse, ReplacedNode, WaitingNode,
+    decode, encode, encode_retry_response,
 };
 use crate::options::ClusterOptions;
 
@@ -35,7 +35,7 @@ pub(crate) struct JoinContacts(Mutex<Vec<String>>);
 /// Indicates whether a newly added contact address is the first one, or the list already had
 /// entries.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum ContactListState {
+pub(crate) enum AddContactOutcome {
     Already,
     First,
 }
@@ -43,10 +43,10 @@ pub(crate) enum ContactListState {
 impl JoinContacts {
     /// Adds a contact address unless it is already listed, and reports whether the list was empty
     /// before.
-    pub fn add(&self, address: String) -> ContactListState {
+    pub fn add(&self, address: String) -> AddContactOutcome {
         let mut contacts = self.0.lock();
         let asked =
-            if contacts.is_empty() { ContactListState::First } else { ContactListState::Already };
+            if contacts.is_empty() { AddContactOutcome::First } else { AddContactOutcome::Already };
         if !contacts.contains(&address) {
             contacts.push(address);
         }
@@ -75,7 +75,7 @@ pub(crate) async fn request_admission(
     incarnation: Incarnation,
     replaces: Option<ReplacedNode>,
     members: &JoinContacts,
-) -> Result<JoinAcceptance, NodeError> {
+) -> Result<JoinAcceptedResponse, NodeError> {
     let listener = listen(options, incarnation, || None).await;
     let asked =
         retry_until_admitted(options, (incarnation, replaces), members, listener.is_some()).await;
@@ -99,7 +99,7 @@ pub(crate) async fn listen(
     }
     let answer = move |body: Bytes| match (decode(&body), state()) {
         (Some(PeerRequest::Waiting), Some(state)) => encode(&PeerResponse::Waiting(state)),
-        _ => retry_later("that node belongs to no cluster yet"),
+        _ => encode_retry_response("that node belongs to no cluster yet"),
     };
     let security = (options.tls.clone(), options.secret.clone());
     let started =
@@ -129,7 +129,7 @@ pub(crate) async fn retry_until_admitted(
     (incarnation, replaces): (Incarnation, Option<ReplacedNode>),
     members: &JoinContacts,
     listens: bool,
-) -> Result<JoinAcceptance, NodeError> {
+) -> Result<JoinAcceptedResponse, NodeError> {
     // Remember more than the last logged error, because a peer with a wrong certificate alternates
     // between two errors.
     let mut said = BTreeSet::new();
@@ -164,8 +164,8 @@ async fn request_admission_once(
     (incarnation, replaces): (Incarnation, Option<ReplacedNode>),
     member: &str,
     listens: bool,
-) -> Result<JoinAcceptance, NodeError> {
-    let applicant = JoinApplicant {
+) -> Result<JoinAcceptedResponse, NodeError> {
+    let applicant = JoinCandidate {
         incarnation: incarnation.0,
         client: options.client.to_string(),
         peer: options.peer.to_string(),
@@ -210,13 +210,14 @@ pub(crate) async fn send_as_nonmember_from(
     }
     let _ = running_as;
     let introduced =
-        send_join_request(join_request(options, incarnation, JOIN_TIMEOUT), member, body).await;
+        send_join_request(build_join_request(options, incarnation, JOIN_TIMEOUT), member, body)
+            .await;
     introduced.map(|(_, answer)| answer)
 }
 
 /// Builds the credentials and connection parameters that a process uses before it has joined a
 /// cluster.
-pub(crate) fn join_request(
+pub(crate) fn build_join_request(
     options: &ClusterOptions,
     incarnation: Incarnation,
     within: Timeout,
@@ -250,10 +251,10 @@ pub(crate) async fn retry_while_disk_full<T>(
 }
 
 /// Writes the saved topology and the identity file of a newly admitted node.
-pub(crate) fn write_files(
+pub(crate) fn write_membership_files(
     data_dir: &DataDir,
     incarnation: Incarnation,
-    welcome: &JoinAcceptance,
+    welcome: &JoinAcceptedResponse,
 ) -> Result<(IdentityFile, Topology), NodeError> {
     let topology = Topology::decode(&welcome.topology)?;
     let cluster = ClusterId(welcome.cluster);
@@ -277,7 +278,7 @@ pub(crate) fn write_files(
 pub(crate) fn rejoin_addresses(known: &Topology, node: NodeId, start: &StartupMode) -> Vec<String> {
     let others = known.nodes().filter(|other| other.id != node);
     let mut asked: Vec<String> = others.map(|other| other.peer.to_string()).collect();
-    for contact in start.contacts() {
+    for contact in start.seed_addresses() {
         if !asked.contains(contact) {
             asked.push(contact.clone());
         }

@@ -28,7 +28,9 @@ use tokio::time::Instant;
 
 use crate::error::NodeError;
 use crate::membership::joining::{self, JoinContacts};
-use crate::messages::{JoinAcceptance, PeerRequest, PeerResponse, WaitingNode, decode, encode};
+use crate::messages::{
+    JoinAcceptedResponse, PeerRequest, PeerResponse, WaitingNode, decode, encode,
+};
 use crate::options::ClusterOptions;
 use crate::tasks::spawn;
 
@@ -46,7 +48,7 @@ pub(crate) struct InitRequest {
 }
 
 pub(crate) enum MembershipWaitOutcome {
-    Admitted(JoinAcceptance),
+    Admitted(JoinAcceptedResponse),
     MayFound(InitRequest),
 }
 
@@ -141,7 +143,8 @@ impl<'n> MembershipWaiter<'n> {
     /// the response reveals which address is its own.
     async fn ask_listed_nodes(&self, own: &WaitingNode) -> BTreeMap<String, Answer> {
         let ask = |address: &String| {
-            let from = joining::join_request(self.options, Incarnation(own.incarnation), TIMEOUT);
+            let from =
+                joining::build_join_request(self.options, Incarnation(own.incarnation), TIMEOUT);
             let address = address.clone();
             spawn(async move {
                 match send_join_request(from, &address, encode(&PeerRequest::Waiting)).await {

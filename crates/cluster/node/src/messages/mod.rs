@@ -28,7 +28,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use aryavarth_replication::Activity;
 use aryavarth_topology::shared::ConfigProfile;
 use aryavarth_topology::{
-    ClusterVersion, Membership, NodeId, NodeSet, Reachability, ShardId, ShardObservation, Usage,
+    ClusterVersion, MembershipState, NodeId, NodeSet, Reachability, ShardId, ShardObservation,
+    Usage,
 };
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -36,7 +37,7 @@ use serde::{Deserialize, Serialize};
 use crate::certificates::ExpiringCertificate;
 use crate::error::NodeError;
 use crate::shared_clock::ClockReading;
-use crate::status::{HealthSummary, MissingReason, UnreachableCause};
+use crate::status::{HealthSummary, MissingReplicaReason, UnreachableCause};
 
 /// The tag byte that starts every JSON control message between nodes.
 const CONTROL: u8 = b'J';
@@ -46,11 +47,11 @@ pub const CLIENT_REQUESTS: u8 = b'R';
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum PeerRequest {
     /// Asks the cluster to admit a new node.
-    Join(JoinApplicant),
+    Join(JoinCandidate),
     #[serde(rename = "Pulse")]
     Heartbeat(Box<Heartbeat>),
     /// A placement order from the leader of the meta group to the leader of a shard.
-    Act(PlacementOrder),
+    Act(PlacementCommand),
     /// Asks a node to confirm that it has created a Raft group for the shard and will not drop it.
     Prepare {
         shard: u16,
@@ -104,7 +105,7 @@ pub enum PeerRequest {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub enum PeerResponse {
     /// The new node was admitted.
-    Welcome(JoinAcceptance),
+    Welcome(JoinAcceptedResponse),
     News(Box<HeartbeatResponse>),
     Done,
     Members(Box<LeaderReport>),
@@ -139,7 +140,7 @@ impl PeerResponse {
 
 /// A new node that asks to be admitted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct JoinApplicant {
+pub struct JoinCandidate {
     /// The incarnation number that identifies the joining node's data directory.
     pub incarnation: u64,
     /// The address at which clients reach the joining node.
@@ -191,7 +192,7 @@ pub struct ReplacedNode {
 /// The response to a successful join request, with the identity and topology that the new node
 /// needs to start.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct JoinAcceptance {
+pub struct JoinAcceptedResponse {
     pub cluster: u64,
     pub node: u64,
     /// The current cluster topology in encoded form.
@@ -320,7 +321,7 @@ pub struct Heartbeat {
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_summary: bool,
     /// The shards whose replicas have stopped on the sender, with the reason for each.
-    pub stopped: BTreeMap<u16, MissingReason>,
+    pub stopped: BTreeMap<u16, MissingReplicaReason>,
     /// The number of client keys that the sender stores.
     pub keys: u64,
     /// The total size of the sender's files, in bytes.
@@ -473,7 +474,7 @@ impl LeaderReport {
     }
 
     /// Converts this report into the form that the reconciler uses to plan its next step.
-    pub fn observation(&self, leader: NodeId) -> ShardObservation {
+    pub fn to_shard_observation(&self, leader: NodeId) -> ShardObservation {
         let nodes = |ids: &BTreeSet<u64>| ids.iter().copied().map(NodeId).collect();
         ShardObservation {
             leader,
@@ -481,8 +482,8 @@ impl LeaderReport {
             learners: nodes(&self.learners),
             caught_up: nodes(&self.caught_up),
             membership: match self.changing {
-                true => Membership::Changing,
-                false => Membership::Stable,
+                true => MembershipState::Changing,
+                false => MembershipState::Stable,
             },
             unfit: NodeSet::new(),
             split_off: self.split_off.iter().copied().map(ShardId).collect(),
@@ -577,7 +578,7 @@ impl From<PeerReachability> for Reachability {
 /// An instruction from the leader of the meta group to the leader of a shard. It is rejected if the
 /// state on which it was based has changed.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PlacementOrder {
+pub struct PlacementCommand {
     /// The Raft term of the meta group leader that issued the order.
     pub meta_term: u64,
     /// The epoch of the topology on which the order is based.
@@ -674,13 +675,13 @@ pub fn decode<T: for<'de> Deserialize<'de>>(bytes: &[u8]) -> Option<T> {
 }
 
 /// Builds a response stating that forwarded client requests had no effect and can be retried.
-pub fn retry_later(why: &str) -> Bytes {
+pub fn encode_retry_response(why: &str) -> Bytes {
     encode(&PeerResponse::Later(why.to_owned()))
 }
 
 /// Returns the reason if `response` says that the forwarded client requests had no effect and can
 /// be retried, or `None` if it contains their replies.
-pub fn reason_to_retry(response: &[u8]) -> Option<String> {
+pub fn decode_retry_reason(response: &[u8]) -> Option<String> {
     match decode(response) {
         Some(PeerResponse::Later(why)) => Some(why),
         _ => None,
@@ -724,7 +725,7 @@ pub struct NodeLogProgress {
 
 /// Returns the message of an error without the advice to retry. The response variant already
 /// conveys that, and only the node that replies to the user appends the advice.
-pub(crate) fn reason(error: &NodeError) -> String {
+pub(crate) fn message_without_retry_hint(error: &NodeError) -> String {
     match error {
         NodeError::Later(why) => why.clone(),
         error => error.to_string(),
@@ -737,9 +738,12 @@ mod tests {
 
     #[test]
     fn a_client_reply_is_never_mistaken_for_a_retry_response() {
-        assert_eq!(reason_to_retry(&retry_later("starting")).as_deref(), Some("starting"));
+        assert_eq!(
+            decode_retry_reason(&encode_retry_response("starting")).as_deref(),
+            Some("starting")
+        );
         for reply in ["-TRYAGAIN starting\r\n", "+J\r\n", "$13\r\nJ{\"Later\":\"x\"}\r\n", ""] {
-            assert_eq!(reason_to_retry(reply.as_bytes()), None, "{reply}");
+            assert_eq!(decode_retry_reason(reply.as_bytes()), None, "{reply}");
         }
     }
 }

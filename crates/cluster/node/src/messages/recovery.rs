@@ -21,13 +21,13 @@ pub enum RecoveryRequest {
     RemoveExcluded(Vec<NodeRecord>),
     /// Forces a Raft group to restart on the receiver. If it is the meta group, the given nodes are
     /// also readmitted.
-    Force(ForcedRestartOrder, Vec<NodeRecord>),
+    Force(ForcedRestartCommand, Vec<NodeRecord>),
 }
 
 /// An order that makes the receiver the sole member of a Raft group. See `forced::ForcedRestart`
 /// for the meaning of the fields.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct ForcedRestartOrder {
+pub struct ForcedRestartCommand {
     pub shard: u16,
     /// The expected last log entry of the replica. The order is rejected if the log has changed.
     pub last: Option<TermAndIndex>,

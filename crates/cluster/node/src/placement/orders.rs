@@ -20,12 +20,12 @@ use aryavarth_topology::{META_GROUP, NodeId, ShardId};
 use tokio::time::Instant;
 
 use crate::error::NodeError;
-use crate::leadership::takeover::finish_change;
-use crate::messages::{PeerRequest, PeerResponse, PlacementAction, PlacementOrder};
+use crate::leadership::takeover::finish_membership_change;
+use crate::messages::{PeerRequest, PeerResponse, PlacementAction, PlacementCommand};
 use crate::placement::service::PlacementService;
 use crate::shards::splitting;
 use crate::tasks::spawn;
-use crate::timeouts::PROMPT_TIMEOUT;
+use crate::timeouts::QUICK_REQUEST_TIMEOUT;
 
 /// How long the destination of a replica move may take to create its local Raft group.
 const PREPARE_TIMEOUT: Timeout = Timeout::from_secs(3);
@@ -36,7 +36,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// the order was based has changed.
 pub(crate) async fn execute_order(
     service: &Arc<PlacementService>,
-    order: PlacementOrder,
+    order: PlacementCommand,
 ) -> Result<(), NodeError> {
     let newest = service.knowledge.lock().leaders.get(&META_GROUP).map_or(0, |(term, _)| *term);
     if order.meta_term < newest {
@@ -63,7 +63,7 @@ pub(crate) async fn execute_order(
 async fn act(
     service: &Arc<PlacementService>,
     group: &Group,
-    order: PlacementOrder,
+    order: PlacementCommand,
 ) -> Result<(), NodeError> {
     match order.action {
         PlacementAction::AddLearner { shard, node, address } => {
@@ -74,7 +74,7 @@ async fn act(
             let voters = voters.into_iter().map(NodeId).collect();
             let changed = group.set_voters(&voters).await;
             // Complete the membership change, which `set_voters` may have left half done.
-            finish_change(&service.lifetime, group).await;
+            finish_membership_change(&service.lifetime, group).await;
             Ok(changed?)
         }
         PlacementAction::Split { into, .. } => {
@@ -101,7 +101,7 @@ async fn wait_until_prepared(
     loop {
         let why = match service
             .peers
-            .send_request(node, &PeerRequest::Prepare { shard, epoch }, PROMPT_TIMEOUT)
+            .send_request(node, &PeerRequest::Prepare { shard, epoch }, QUICK_REQUEST_TIMEOUT)
             .await
         {
             Ok(PeerResponse::Done) => return Ok(()),
@@ -118,7 +118,7 @@ async fn wait_until_prepared(
 
 /// Confirms that this node has a Raft group for `shard`, which it keeps for as long as the topology
 /// assigns it a replica.
-pub(crate) async fn prepare(
+pub(crate) async fn confirm_replica_prepared(
     service: &PlacementService,
     shard: ShardId,
     epoch: u64,
@@ -126,7 +126,7 @@ pub(crate) async fn prepare(
     // The lock prevents the group from being dropped during this check. Afterwards it is kept
     // because the topology assigns it to this node.
     let Ok(_keeping) = tokio::time::timeout(
-        service.knowledge.timing().scale(PROMPT_TIMEOUT) / 2,
+        service.knowledge.timing().scale(QUICK_REQUEST_TIMEOUT) / 2,
         service.replicas.lock_changes(),
     )
     .await
@@ -178,7 +178,7 @@ impl Drop for RunningOrderGuard {
 
 /// Returns whether the group still has the leader, term and membership on which the order was
 /// based.
-fn is_current(group: &Group, order: &PlacementOrder) -> bool {
+fn is_current(group: &Group, order: &PlacementCommand) -> bool {
     let status = group.status();
     let leads = status.leadership.role == Role::Leader && status.leadership.ready;
     // A leadership transfer skips the membership check, because it changes no members and the group

@@ -35,14 +35,14 @@ use tokio::time::Instant;
 use crate::error::NodeError;
 use crate::heartbeat::{failure_detector, may_rejoin};
 use crate::knowledge::relay;
-use crate::leadership::fitness::unfit_voters;
-use crate::messages::{LeaderReport, PeerRequest, PeerResponse, PlacementAction, PlacementOrder};
+use crate::leadership::fitness::ineligible_voters;
+use crate::messages::{LeaderReport, PeerRequest, PeerResponse, PlacementAction, PlacementCommand};
 use crate::placement::orders;
 use crate::placement::service::PlacementService;
 use crate::placement::usage_watch::ShardUsageMonitor;
 use crate::planted;
 use crate::tasks::spawn;
-use crate::timeouts::{FAILURE_TIMEOUT, MAJORITY_TIMEOUT, PROMPT_TIMEOUT};
+use crate::timeouts::{FAILURE_TIMEOUT, MAJORITY_TIMEOUT, QUICK_REQUEST_TIMEOUT};
 
 /// Interval between reconciliation passes when nothing wakes the reconciler earlier.
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -166,7 +166,7 @@ pub(crate) async fn send_order(
 ) -> Result<(), NodeError> {
     let lease = service.context.shards.get(META_GROUP).lease().ok_or(NodeError::NoLeader)?;
     let epoch = *service.knowledge.epoch.borrow();
-    let order = PlacementOrder { meta_term: lease.term.0, epoch, term, config, action };
+    let order = PlacementCommand { meta_term: lease.term.0, epoch, term, config, action };
     if leader == service.knowledge.id() {
         return orders::execute_order(service, order).await;
     }
@@ -190,7 +190,7 @@ async fn refresh_shard_report(
             false => {
                 match service
                     .peers
-                    .send_request(leader, &PeerRequest::Members(shard.0), PROMPT_TIMEOUT)
+                    .send_request(leader, &PeerRequest::Members(shard.0), QUICK_REQUEST_TIMEOUT)
                     .await
                 {
                     Ok(PeerResponse::Members(led)) => Some(*led),
@@ -289,7 +289,7 @@ impl MetaLeadership {
         let (mut observed, seen) = self.observe(service, &topology);
         let usages =
             seen.iter().filter_map(|(shard, (_, led))| Some((*shard, led.usage?))).collect();
-        let changes = self.usage.changes(&topology, &usages, &policy);
+        let changes = self.usage.sample_and_plan_changes(&topology, &usages, &policy);
         for change in &changes {
             // Continue if a weight or zone change is rejected, so that it cannot block repairs.
             if let Err(error) = service.meta.commit_change(change).await {
@@ -356,7 +356,7 @@ impl MetaLeadership {
             .knowledge
             .lock()
             .last_seen
-            .seen_times(to)
+            .last_seen_and_online_since(to)
             .is_some_and(|(_, since)| since.elapsed() >= BALANCE_DELAY_AFTER_RETURN)
             || to == service.knowledge.id();
         let idle = self.skipped_shards().values().all(Option::is_some);
@@ -376,7 +376,7 @@ impl MetaLeadership {
     ) -> (ObservedCluster, LatestReports) {
         let mut known = service.knowledge.lock();
         let now = Instant::now();
-        known.find_stalled_copies(topology, now);
+        known.detect_stalled_replicas(topology, now);
         let lost_after = service.context.host.policy().lost_after;
         let stalled = known.stalled_copies.excluded_nodes(now);
         let mut observed = ObservedCluster { stalled, ..ObservedCluster::default() };
@@ -432,10 +432,10 @@ impl MetaLeadership {
             .collect();
         let health = |node| healths.get(&node).cloned().unwrap_or_default();
         for (shard, (leader, led)) in &seen {
-            let mut observation = led.observation(*leader);
-            observation.unfit = unfit_voters((*leader, led), health, known.timing);
+            let mut observation = led.to_shard_observation(*leader);
+            observation.unfit = ineligible_voters((*leader, led), health, known.timing);
             observed.shards.insert(*shard, observation);
-            let broken = known.broken_voters(topology, led);
+            let broken = known.unhealthy_voters(topology, led);
             observed.broken.extend(broken.into_iter().map(|node| (*shard, node)));
         }
         for (node, heartbeat) in known.last_seen.heartbeats() {

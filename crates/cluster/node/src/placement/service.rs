@@ -14,7 +14,7 @@ use crate::leadership::reports::LeaderReports;
 use crate::leadership::transfer::LeadershipTransfers;
 use crate::lifetime::ShutdownState;
 use crate::meta_group::MetaGroup;
-use crate::own_heartbeats::Heartbeats;
+use crate::own_heartbeats::OutgoingHeartbeatState;
 use crate::peers::Peers;
 use crate::shards::service::ReplicaService;
 use crate::upgrade::finalization::UpgradeFinalizer;
@@ -26,7 +26,7 @@ pub(crate) struct PlacementService {
     pub(super) knowledge: Arc<ClusterStateCache>,
     pub(super) peers: Arc<Peers>,
     pub(super) meta: Arc<MetaGroup>,
-    pub(super) heartbeats: Arc<Heartbeats>,
+    pub(super) heartbeats: Arc<OutgoingHeartbeatState>,
     pub(super) transfers: Arc<LeadershipTransfers>,
     pub(super) reports: Arc<LeaderReports>,
     pub(super) replicas: Arc<ReplicaService>,

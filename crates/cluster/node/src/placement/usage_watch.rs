@@ -17,7 +17,7 @@ pub(super) struct ShardUsageMonitor {
 impl ShardUsageMonitor {
     /// Samples shard usage if a sample is due. Returns the topology changes that must precede
     /// placement: updated shard weights and a new preferred leader zone.
-    pub fn changes(
+    pub fn sample_and_plan_changes(
         &mut self,
         topology: &Topology,
         now: &Usages,
@@ -30,7 +30,7 @@ impl ShardUsageMonitor {
         if self.sampled.is_none_or(|at| at.elapsed() >= policy.sample_interval) {
             self.sampled = Some(Instant::now());
             self.history.add(now.clone());
-            let revision = |quantity| self.history.revised_weights(topology, quantity);
+            let revision = |quantity| self.history.plan_weight_update(topology, quantity);
             changes.extend(BalanceMetric::ALL.into_iter().filter_map(revision));
         }
         changes

@@ -76,7 +76,7 @@ pub(crate) async fn handle_recovery_notice(
 ) -> Result<PeerResponse, NodeError> {
     let topology = service.knowledge.topology().ok_or(NodeError::NoCluster)?;
     let id = service.knowledge.id();
-    if notice.cluster != topology.cluster().0
+    if notice.cluster != topology.cluster_id().0
         || !exclusion::must_shut_down(id, &topology, &notice.excluded)
     {
         return Ok(PeerResponse::Done);
@@ -93,7 +93,7 @@ pub(crate) async fn handle_recovery_notice(
 }
 
 /// The background task that notifies lost nodes that the cluster was recovered without them.
-pub(crate) struct Fencer {
+pub(crate) struct FencingTask {
     service: Arc<RecoveryService>,
     /// The peer addresses of lost nodes, either recorded in the topology or reported by other lost
     /// nodes.
@@ -103,10 +103,10 @@ pub(crate) struct Fencer {
     contacts: VecDeque<String>,
 }
 
-impl Fencer {
-    pub(crate) fn new(service: &Arc<RecoveryService>, contacts: &[String]) -> Fencer {
+impl FencingTask {
+    pub(crate) fn new(service: &Arc<RecoveryService>, contacts: &[String]) -> FencingTask {
         let contacts = contacts.iter().cloned().collect();
-        Fencer { service: Arc::clone(service), addresses: BTreeSet::new(), contacts }
+        FencingTask { service: Arc::clone(service), addresses: BTreeSet::new(), contacts }
     }
 
     pub(crate) async fn run(mut self) {
@@ -136,7 +136,7 @@ impl Fencer {
     /// because the single voter of a recovered meta group may fail while other survivors keep
     /// serving.
     fn is_sender(&self, topology: &Topology) -> bool {
-        topology.nodes_in(NodeState::Active).len() <= MAX_VOTERS
+        topology.nodes_in_state(NodeState::Active).len() <= MAX_VOTERS
             || is_meta_voter(&self.service.knowledge.lock(), self.service.knowledge.id())
     }
 
@@ -154,8 +154,8 @@ impl Fencer {
         let notice = encode(&PeerRequest::Recovered(RecoveryNotice {
             survivors: members(topology).filter_map(located).collect(),
             was_run_elsewhere: topology.settings().contains_key(exclusion::ELSEWHERE_SETTING),
-            cluster: topology.cluster().0,
-            excluded: exclusion::ids(&exclusion::excluded_nodes(topology)),
+            cluster: topology.cluster_id().0,
+            excluded: exclusion::raw_node_ids(&exclusion::excluded_nodes(topology)),
             addresses: self.addresses.clone(),
         }));
         let mut targets = self.addresses.clone();

@@ -28,16 +28,16 @@ use aryavarth_replication::engine::forced::{self, ForcedRestart};
 use aryavarth_replication::{EngineStore, EntryId, NodeStore};
 use aryavarth_topology::{
     Address, ClusterId, ClusterVersion, META_GROUP, Mode, Node, NodeId, NodeState, ShardId,
-    Sharding, Slots, Topology, TopologyChange,
+    Sharding, SlotOwners, Topology, TopologyChange,
 };
 
 use super::plan::{RecoveryPlan, RecoveryScope, RecoverySource, Survivors};
-use super::survivor::replica_of;
+use super::survivor::read_surviving_replica;
 use crate::data_dir::DataDir;
 use crate::error::NodeError;
 use crate::files::identity_file::{IdentityFile, MembershipPhase, StoreContent};
 use crate::files::{saved_topology, unfinished_fork};
-use crate::membership::claims::UNCONFIRMED_MARK;
+use crate::membership::claims::UNCONFIRMED_MARKER_FILE;
 use crate::messages::recovery::SurvivorReport;
 use crate::meta_group::stored_topology;
 use crate::repair::{differences, replacement};
@@ -93,7 +93,7 @@ pub fn fork(data_dirs: &[DataDir], options: &Options) -> Result<ForkedCluster, N
     check_complete(&directories, &topology, &plan).map_err(|why| refusal(&why))?;
 
     for directory in directories.values() {
-        unfinished_fork::begin(&directory.data_dir, origin)?;
+        unfinished_fork::mark_fork_started(&directory.data_dir, origin)?;
     }
     let (topology, plan) = apply_logs(&directories, plan)?;
     check_complete(&directories, &topology, &plan).map_err(|why| {
@@ -102,13 +102,13 @@ pub fn fork(data_dirs: &[DataDir], options: &Options) -> Result<ForkedCluster, N
         ))
     })?;
     let cluster = ClusterId(data_dirs[0].random_nonzero());
-    let topology = forked_topology(&directories, topology, &plan)?.with_cluster(cluster);
+    let topology = forked_topology(&directories, topology, &plan)?.with_cluster_id(cluster);
     restart_groups(&directories, &topology, &plan)?;
     let nodes = directories.values().map(|directory| directory.join(&topology, &plan));
     let nodes = nodes.collect::<Result<_, _>>()?;
     for directory in directories.into_values() {
         directory.store.close()?;
-        unfinished_fork::finish(&directory.data_dir)?;
+        unfinished_fork::mark_fork_finished(&directory.data_dir)?;
     }
     Ok(ForkedCluster { origin, topology, nodes })
 }
@@ -155,7 +155,8 @@ fn common_origin(directories: &Directories) -> Result<ClusterId, NodeError> {
 fn newest_topology(directories: &Directories) -> Result<Topology, NodeError> {
     let known = directories.values().flat_map(|directory| {
         // A saved topology may be left over from an earlier cluster.
-        let is_own = |it: &Topology| [directory.cluster, directory.origin].contains(&it.cluster());
+        let is_own =
+            |it: &Topology| [directory.cluster, directory.origin].contains(&it.cluster_id());
         let saved = saved_topology::read(&directory.data_dir).filter(is_own);
         [stored_topology(&directory.store).ok().flatten(), saved]
     });
@@ -175,7 +176,7 @@ fn choose_replicas(
         // would remain to repair them.
         let odd = differences::divergent_shards(&directory.data_dir, *node);
         for shard in directory.groups.shards().into_iter().filter(|shard| !odd.contains(shard)) {
-            survivor.replicas.insert(shard.0, replica_of(&directory.groups, shard)?);
+            survivor.replicas.insert(shard.0, read_surviving_replica(&directory.groups, shard)?);
         }
         survivors.insert(node.0, survivor);
     }
@@ -247,7 +248,7 @@ fn forked_topology(
     mut topology: Topology,
     plan: &RecoveryPlan,
 ) -> Result<Topology, NodeError> {
-    let mut changes = Vec::from(exclusion::changes_of_fork());
+    let mut changes = Vec::from(exclusion::recovery_reset_changes());
     for (shard, group) in topology.groups() {
         changes.extend(group.running.clone().map(|step| TopologyChange::AbortMove { shard, step }));
         changes.push(TopologyChange::PinLeader { shard, leader: None });
@@ -294,7 +295,7 @@ fn restart_groups(
     topology: &Topology,
     plan: &RecoveryPlan,
 ) -> Result<(), NodeError> {
-    for (node, order) in plan.restart_orders() {
+    for (node, order) in plan.restart_commands() {
         let node = NodeId(node);
         let groups = &directories[&node].groups;
         let shard = ShardId(order.shard);
@@ -348,11 +349,11 @@ impl Directory {
         // keys.
         let store =
             KvStore::open_with(data_dir.directory(), options.timekeeper(Timekeeper::Cluster))?;
-        let slots = Arc::<Slots>::default();
+        let slots = Arc::<SlotOwners>::default();
         slots.set_sharding(sharding);
         let groups = reserved::build_engine_store(store.clone(), &slots);
         Ok(Directory {
-            groups: splitting::follow_splits(groups, &slots, sharding, &Arc::default())?,
+            groups: splitting::subscribe_to_splits(groups, &slots, sharding, &Arc::default())?,
             origin: unfinished_fork::original_cluster_id(data_dir)?.unwrap_or(cluster),
             data_dir: data_dir.clone(),
             identity_file,
@@ -386,14 +387,14 @@ impl Directory {
             false => StoreContent::Nothing,
         };
         let phase = MembershipPhase::Member {
-            cluster: topology.cluster(),
+            cluster: topology.cluster_id(),
             node: self.node,
             shards: self.sharding,
             replicas,
         };
         IdentityFile { phase, ..self.identity_file }.write(&self.data_dir)?;
         saved_topology::try_write(&self.data_dir, topology)?;
-        self.data_dir.remove(UNCONFIRMED_MARK)?;
+        self.data_dir.remove(UNCONFIRMED_MARKER_FILE)?;
         Ok(ForkedNode { node: self.node, directory: self.data_dir.directory().to_owned(), shards })
     }
 }

@@ -98,7 +98,7 @@ pub(crate) async fn recover(
     });
     let lines = lines.chain(readmitted.iter().map(NodeRecord::describe));
     let digest = exclusion::digest((
-        topology.cluster().0,
+        topology.cluster_id().0,
         &lost,
         &readmitted,
         &plan.groups,
@@ -127,7 +127,7 @@ fn nothing_to_recover(topology: &Topology) -> NodeError {
     NodeError::Refused(format!(
         "nothing to recover: {} has a majority. Remove a dead node with \
          `aryavarth cluster remove NODE --lost`",
-        topology.mode().choose("each shard", "the server")
+        topology.mode().select_by_mode("each shard", "the server")
     ))
 }
 
@@ -143,7 +143,7 @@ async fn find_survivors(
         let mut new: Vec<NodeId> =
             topology.nodes().map(|it| it.id).chain([service.knowledge.id()]).collect();
         for (node, address) in survivors.values().flat_map(|survivor| &survivor.removed) {
-            service.node.roster().set_address(NodeId(*node), address.clone());
+            service.node.peer_registry().set_address(NodeId(*node), address.clone());
             new.push(NodeId(*node));
         }
         new.retain(|id| asked.insert(*id));
@@ -222,13 +222,13 @@ async fn execute(
         if plan.groups.is_empty() {
             return Ok(());
         }
-        if !plan.emptied_groups().is_subset(&confirmed.emptied_groups())
+        if !plan.groups_losing_all_data().is_subset(&confirmed.groups_losing_all_data())
             || !plan.inconsistent_shards().is_subset(&confirmed.inconsistent_shards())
         {
             break;
         }
         ask_all(service, nodes, &PeerRequest::Adopt(topology.encode())).await?;
-        for (node, order) in plan.restart_orders() {
+        for (node, order) in plan.restart_commands() {
             recovered.insert(order.shard);
             let request = RecoveryRequest::Force(order, readmitted.to_vec());
             ask(service, node, &PeerRequest::Recovery(request)).await?;

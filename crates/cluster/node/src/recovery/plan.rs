@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use aryavarth_topology::{META_GROUP, ShardId, ShardMap, Sharding, Topology};
 
 use crate::error::NodeError;
-use crate::messages::recovery::{ForcedRestartOrder, SurvivingReplica, SurvivorReport};
+use crate::messages::recovery::{ForcedRestartCommand, SurvivingReplica, SurvivorReport};
 
 /// The reports of the surviving nodes, keyed by node id.
 pub(super) type Survivors = BTreeMap<u64, SurvivorReport>;
@@ -149,7 +149,7 @@ impl RecoveryPlan {
     /// Returns the restart orders that can be executed now, each with its target node. The meta
     /// group comes first. Shards without data are deferred, because applying other shards' logs may
     /// still split them off.
-    pub fn restart_orders(&self) -> Vec<(u64, ForcedRestartOrder)> {
+    pub fn restart_commands(&self) -> Vec<(u64, ForcedRestartCommand)> {
         let has_data = self.groups.values().any(|(_, source)| *source == RecoverySource::Replica);
         let due = self.groups.iter().filter(|(shard, (_, source))| match source {
             RecoverySource::Replica => true,
@@ -159,7 +159,7 @@ impl RecoveryPlan {
         due.map(|(shard, (node, _))| (*node, self.order(*shard))).collect()
     }
 
-    fn order(&self, shard: u16) -> ForcedRestartOrder {
+    fn order(&self, shard: u16) -> ForcedRestartCommand {
         let ends = || self.replicas(shard).filter_map(|(_, replica)| replica.last);
         let terms = self.survivors.values().filter_map(|it| it.terms.get(&shard).copied());
         let term = terms.chain(ends().map(|(term, _)| term)).max().unwrap_or(0);
@@ -167,7 +167,7 @@ impl RecoveryPlan {
         let later = self.shards.shards().map(|it| it.0);
         let heirs =
             self.groups.iter().filter(|(_, (_, source))| *source == RecoverySource::Parent(shard));
-        ForcedRestartOrder {
+        ForcedRestartCommand {
             shard,
             last: self.best(shard).and_then(|(_, replica)| replica.last),
             base: (term + 1, index + 1),
@@ -203,7 +203,7 @@ impl RecoveryPlan {
     }
 
     /// Returns the groups that lose all their keys under this plan.
-    pub fn emptied_groups(&self) -> BTreeSet<u16> {
+    pub fn groups_losing_all_data(&self) -> BTreeSet<u16> {
         let emptied =
             self.groups.iter().filter(|(_, (_, source))| *source == RecoverySource::Nothing);
         emptied.map(|(shard, _)| *shard).collect()
@@ -225,12 +225,12 @@ impl RecoveryPlan {
         let inconsistent = self.inconsistent_shards();
         let mode = topology.mode();
         self.groups.iter().map(move |(&shard, &(node, source))| {
-            let slots = (shard != META_GROUP.0).then(|| self.shards.slots_of(ShardId(shard)));
+            let slots = (shard != META_GROUP.0).then(|| self.shards.shard_slots(ShardId(shard)));
             let Some(slots) = slots.flatten() else {
                 return format!(
                     "{}: continues on node {node}; the last changes of nodes, cluster-wide users, \
                      settings and functions may be lost",
- mode.choose("meta group", "the member list")
+ mode.select_by_mode("meta group", "the member list")
                 );
             };
             let last = self.best(shard).map_or(0, |(_, replica)| replica.last_index());
@@ -242,7 +242,7 @@ impl RecoveryPlan {
                     .to_owned(),
                 (RecoverySource::Replica, _) if has_left => format!(
                     "its copy IS OUTDATED, as the node had {}: all writes after its entry {last} ARE LOST",
- mode.choose("left the shard", "given it up")
+ mode.select_by_mode("left the shard", "given it up")
                 ),
                 (RecoverySource::Replica, 0) => format!("acknowledged writes after its entry {last} may be lost"),
                 (RecoverySource::Replica, missing) => format!(
@@ -254,7 +254,7 @@ impl RecoveryPlan {
                 (RecoverySource::Nothing, _) => "no copy is left: ALL ITS KEYS ARE LOST".to_owned(),
             };
             let (first, end) = slots.into_inner();
-            let slots = mode.choose(format!(" (slots {first}-{end})"), String::new());
+            let slots = mode.select_by_mode(format!(" (slots {first}-{end})"), String::new());
 format!("{}{slots}: continues on node {node}; {loss}", mode.group_display_name(ShardId(shard)))
         })
     }
@@ -272,7 +272,7 @@ mod tests {
     fn order(
         voter_sets: &[&[u64]],
         ends: &[Option<TermAndIndex>],
-    ) -> Option<(u64, ForcedRestartOrder)> {
+    ) -> Option<(u64, ForcedRestartCommand)> {
         let survivor = |last: &Option<TermAndIndex>| {
             let voter_sets = voter_sets.iter().map(|it| it.iter().copied().collect()).collect();
             let replica =
@@ -282,7 +282,7 @@ mod tests {
         let shards = Sharding::Fixed(ShardCount::new(1).unwrap()).initial_map();
         let plan =
             RecoveryPlan::new(shards, (1..).zip(ends.iter().map(survivor)).collect()).unwrap();
-        plan.restart_orders().into_iter().find(|(_, order)| order.shard == 1)
+        plan.restart_commands().into_iter().find(|(_, order)| order.shard == 1)
     }
 
     #[test]
@@ -305,7 +305,7 @@ mod tests {
             let shards = Sharding::Fixed(ShardCount::new(1).unwrap()).initial_map();
             let survivors = [(1, survivor(50, Some(70))), (2, survivor(index, None))];
             let plan = RecoveryPlan::new(shards, survivors.into()).unwrap();
-            let (node, order) = plan.restart_orders().pop().unwrap();
+            let (node, order) = plan.restart_commands().pop().unwrap();
             assert_eq!(order.base, (2, 71));
             (node, order.last.unwrap().1, plan.inconsistent_shards().len())
         };
@@ -331,10 +331,10 @@ mod tests {
         assert!(matches!(plan(&[1]), Err(NodeError::Later(_))));
         let plan = plan(&[1, 8, 9]).unwrap();
         assert_eq!(
-            (plan.groups[&3], plan.emptied_groups()),
+            (plan.groups[&3], plan.groups_losing_all_data()),
             ((1, RecoverySource::Parent(1)), [0, 6].into())
         );
-        let (_, last) = plan.restart_orders().pop().unwrap();
+        let (_, last) = plan.restart_commands().pop().unwrap();
         assert_eq!((last.shard, last.later, last.heirs), (1, [3, 6].into(), [3].into()));
     }
 

@@ -55,7 +55,7 @@ pub(super) fn readmission_changes(nodes: &[NodeRecord]) -> Result<Vec<TopologyCh
 }
 
 /// Returns the peer addresses of removed nodes that are still sending heartbeats to this node.
-pub(super) fn running_nodes(
+pub(super) fn running_removed_nodes(
     service: &RecoveryService,
     topology: &Topology,
 ) -> BTreeMap<u64, String> {

@@ -10,9 +10,9 @@ use crate::context::NodeContext;
 use crate::error::NodeError;
 use crate::exclusion;
 use crate::knowledge::ClusterStateCache;
-use crate::leadership::time_marks::TimeMarks;
+use crate::leadership::time_marks::ExpiryTimeMarks;
 use crate::lifetime::ShutdownState;
-use crate::membership::addresses::AddressGuard;
+use crate::membership::addresses::PeerAddressValidator;
 use crate::meta_client::MetaClient;
 use crate::meta_group::MetaGroup;
 use crate::peers::Peers;
@@ -29,18 +29,18 @@ pub(crate) struct RecoveryService {
     pub(super) lifetime: Arc<ShutdownState>,
     pub(super) knowledge: Arc<ClusterStateCache>,
     pub(super) peers: Arc<Peers>,
-    pub(crate) addresses: Arc<AddressGuard>,
+    pub(crate) addresses: Arc<PeerAddressValidator>,
     pub(super) meta: Arc<MetaGroup>,
     pub(super) meta_client: Arc<MetaClient>,
-    pub(super) clocks: Arc<TimeMarks>,
+    pub(super) clocks: Arc<ExpiryTimeMarks>,
     pub(super) replicas: Arc<ReplicaService>,
 }
 
 impl RecoveryService {
     pub(crate) fn new(
         base: &BaseComponents,
-        addresses: &Arc<AddressGuard>,
-        clocks: &Arc<TimeMarks>,
+        addresses: &Arc<PeerAddressValidator>,
+        clocks: &Arc<ExpiryTimeMarks>,
         replicas: &Arc<ReplicaService>,
     ) -> RecoveryService {
         RecoveryService {
@@ -62,7 +62,12 @@ impl RecoveryService {
     /// Adds `nodes` to the set of excluded nodes. The change is durable when this returns.
     pub(super) async fn exclude(&self, nodes: BTreeSet<u64>) -> Result<(), NodeError> {
         let _alone = self.replicas.lock_changes().await;
-        exclusion::add(&self.context.options.data_dir, self.identity.cluster, &self.node, nodes)
+        exclusion::add_excluded_nodes(
+            &self.context.options.data_dir,
+            self.identity.cluster,
+            &self.node,
+            nodes,
+        )
     }
 
     /// Shuts this node down permanently, because the cluster was recovered without it.

@@ -13,7 +13,8 @@ use futures_util::future::join_all;
 use super::readmission;
 use crate::error::NodeError;
 use crate::messages::recovery::{
-    ForcedRestartOrder, NodeRecord, RecoveryRequest, SurvivingReplica, SurvivorReport, TermAndIndex,
+    ForcedRestartCommand, NodeRecord, RecoveryRequest, SurvivingReplica, SurvivorReport,
+    TermAndIndex,
 };
 use crate::messages::{PeerRequest, PeerResponse};
 use crate::meta_group::stored_topology;
@@ -58,14 +59,14 @@ fn last_entry(data: &EngineStore, shard: ShardId) -> Result<Option<TermAndIndex>
 }
 
 /// Reads the state of the local replica of `shard` for a recovery report.
-pub(super) fn replica_of(
+pub(super) fn read_surviving_replica(
     data: &EngineStore,
     shard: ShardId,
 ) -> Result<SurvivingReplica, NodeError> {
     let ids = |nodes: &BTreeSet<NodeId>| nodes.iter().map(|node| node.0).collect();
     Ok(SurvivingReplica {
         last: last_entry(data, shard)?,
-        horizon: data.inconsistent_until(shard)?.map(|entry| entry.index.0),
+        horizon: data.min_consistent_entry(shard)?.map(|entry| entry.index.0),
         voter_sets: forced::voter_sets(data, shard)?.iter().map(ids).collect(),
         split_off: data.known_splits(shard).iter().map(|shard| shard.0).collect(),
     })
@@ -75,14 +76,14 @@ fn report(service: &RecoveryService) -> Result<SurvivorReport, NodeError> {
     let topology = service.knowledge.topology().ok_or(NodeError::NoCluster)?;
     let mut survivor = SurvivorReport {
         record: NodeRecord::for_local_node(service),
-        removed: readmission::running_nodes(service, &topology),
+        removed: readmission::running_removed_nodes(service, &topology),
         topology: topology.encode(),
-        excluded: exclusion::ids(&service.node.roster().excluded()),
-        is_corrupt: service.context.store.has_hidden_keys(),
+        excluded: exclusion::raw_node_ids(&service.node.peer_registry().excluded_nodes()),
+        is_corrupt: service.context.store.has_unreadable_keys(),
         ..SurvivorReport::default()
     };
     for shard in service.data.shards() {
-        survivor.replicas.insert(shard.0, replica_of(&service.data, shard)?);
+        survivor.replicas.insert(shard.0, read_surviving_replica(&service.data, shard)?);
     }
     let raise = |highest: &mut BTreeMap<u16, u64>, shard, value: u64| {
         let known = highest.entry(shard).or_default();
@@ -119,7 +120,7 @@ async fn check_silent(service: &RecoveryService, nodes: BTreeSet<u64>) -> Result
 
 async fn force(
     service: Arc<RecoveryService>,
-    order: ForcedRestartOrder,
+    order: ForcedRestartCommand,
     readmitted: Vec<NodeRecord>,
 ) -> Result<(), NodeError> {
     let shard = ShardId(order.shard);
@@ -133,7 +134,7 @@ async fn force(
         run_blocking("recover a replica", move || restart(&stopped, &order, &readmitted)).await;
     service.replicas.serve_group(&service.node.reopen_group(shard).await?);
     restarted??;
-    service.replicas.record_has_replicas()?;
+    service.replicas.mark_store_has_replicas()?;
     drop(keeping);
     tracing::warn!("{} recovered: this node has its only copy", group_name(shard));
     if shard == META_GROUP
@@ -147,11 +148,11 @@ async fn force(
 
 fn restart(
     service: &RecoveryService,
-    order: &ForcedRestartOrder,
+    order: &ForcedRestartCommand,
     readmitted: &[NodeRecord],
 ) -> Result<(), NodeError> {
     let shard = ShardId(order.shard);
-    let excluded = service.node.roster().excluded();
+    let excluded = service.node.peer_registry().excluded_nodes();
     let is_current = last_entry(&service.data, shard)? == order.last;
     let Some(&lost) = excluded.first().filter(|_| is_current) else {
         return Err(NodeError::Later(format!("{} has changed meanwhile", group_name(shard))));
@@ -163,7 +164,7 @@ fn restart(
     }
     let shards = |numbers: &BTreeSet<u16>| numbers.iter().copied().map(ShardId).collect();
     let heirs: BTreeSet<ShardId> = shards(&order.heirs);
-    if let Some(mark) = service.clocks.mark(shard)? {
+    if let Some(mark) = service.clocks.read_time_mark(shard)? {
         // Copy the shard's clock to the shards that inherit its keys, as a split does, so that
         // expired keys cannot reappear.
         heirs
@@ -194,7 +195,7 @@ fn recovered_topology(
     let mut topology = all.max_by_key(Topology::epoch).ok_or(NodeError::NoCluster)?;
     let mut changes = exclusion::exclusion_changes(&service.node, &topology);
     changes.extend(readmission::readmission_changes(readmitted)?);
-    if service.addresses.own_claim().has_moved {
+    if service.addresses.local_address_claim().has_moved {
         let name = exclusion::ELSEWHERE_SETTING.to_owned();
         changes.push(TopologyChange::SetSetting { name, value: Some("yes".to_owned()) });
     }

@@ -70,7 +70,7 @@ impl ReplicaComparer {
 
     pub(crate) async fn run(mut self) {
         let service = Arc::clone(&self.service);
-        for shard in service.differences.by_shard().into_keys() {
+        for shard in service.differences.divergence_by_shard().into_keys() {
             spawn(differences::yield_leadership_while_divergent(
                 Arc::clone(&service),
                 ShardId(shard),
@@ -83,9 +83,9 @@ impl ReplicaComparer {
                 self.delayed.clear();
             }
             self.delayed.retain(|shard, (until, then)| {
-                *until > Instant::now() && service.differences.state_of(*shard) == *then
+                *until > Instant::now() && service.differences.shard_divergence(*shard) == *then
             });
-            for shard in service.differences.by_shard().into_keys().map(ShardId) {
+            for shard in service.differences.divergence_by_shard().into_keys().map(ShardId) {
                 if service.context.store.existing_replica(shard).is_none() {
                     differences::update_divergence(&service, shard, |_| None).await;
                 }
@@ -109,11 +109,11 @@ impl ReplicaComparer {
             return;
         }
         let begun = Instant::now();
-        let compared = match self.service.differences.state_of(shard) {
+        let compared = match self.service.differences.shard_divergence(shard) {
             Some(known) => self.compare_again(group, known, width).await,
             None => self.compare_due(group, width).await,
         };
-        let state = self.service.differences.state_of(shard);
+        let state = self.service.differences.shard_divergence(shard);
         let delay = match compared {
             Err(error) => {
                 tracing::debug!(%shard, %error, "replicas not compared; retrying");
@@ -134,7 +134,7 @@ impl ReplicaComparer {
         let shard = group.shard();
         // Give each shard a different offset, so that comparisons are spread across the period.
         let offset = period * u64::from(shard.0.wrapping_mul(40_503)) / (1 << u16::BITS);
-        let turn = (self.service.context.store.clock().free_running_time().0 + offset)
+        let turn = (self.service.context.store.clock().unclamped_now().0 + offset)
             / (period / ShardFraction::WHOLE);
         let due = turn - turn % width;
         let done = self.turns.entry(shard).or_insert(due);
@@ -217,7 +217,7 @@ async fn compare(
         return Ok(RewriteOutcome::default());
     }
     let expired_by =
-        service.context.store.clock().free_running_time().0 + EXPIRY_MARGIN.as_millis() as u64;
+        service.context.store.clock().unclamped_now().0 + EXPIRY_MARGIN.as_millis() as u64;
     let request = |session| RepairRequest::Compare { session, shard, part, expired_by };
     let mut survey = ReplicaSurvey::begin(service, nodes, request).await;
     let outcome = compare_in(service, group, &mut survey).await;
@@ -252,7 +252,7 @@ async fn compare_in(
         return Err(retryable_error("the mark was proposed twice"));
     }
     let differing = differing_buckets(&Vec::from_iter(found.iter().map(|(it, _)| &it.digest)));
-    let counts = service.corruption.counts();
+    let counts = service.corruption.repair_counts();
     counts.mismatches.fetch_add(u64::from(!differing.is_empty()), Ordering::Relaxed);
     let mut outcome = RewriteOutcome::default();
     for buckets in differing {

@@ -49,11 +49,11 @@ impl DivergenceTracker {
         differences
     }
 
-    pub(crate) fn by_shard(&self) -> ByShard {
+    pub(crate) fn divergence_by_shard(&self) -> ByShard {
         self.shards.lock().clone()
     }
 
-    pub(super) fn state_of(&self, shard: ShardId) -> Option<ReplicaDivergence> {
+    pub(super) fn shard_divergence(&self, shard: ShardId) -> Option<ReplicaDivergence> {
         self.shards.lock().get(&shard.0).copied()
     }
 
@@ -68,13 +68,15 @@ impl DivergenceTracker {
         let old = shards.remove(&shard.0);
         let new = change(old);
         shards.extend(new.map(|new| (shard.0, new)));
-        self.context.shards.get(shard).record_difference(new);
+        self.context.shards.get(shard).set_divergence(new);
         new != old
     }
 
     fn save(&self) {
         let _saving = self.saving.lock();
-        if let Err(error) = save(&self.context.options.data_dir, self.node, &self.by_shard()) {
+        if let Err(error) =
+            save(&self.context.options.data_dir, self.node, &self.divergence_by_shard())
+        {
             tracing::warn!(%error, "failed to write {FILE}");
         }
     }
@@ -99,7 +101,7 @@ fn save(data_dir: &DataDir, node: NodeId, shards: &ByShard) -> Result<(), NodeEr
 }
 
 /// Durably marks the local replica of `shard` as divergent. For use before the node has started.
-pub(crate) fn save_as_divergent(
+pub(crate) fn persist_divergence(
     data_dir: &DataDir,
     node: NodeId,
     shard: ShardId,

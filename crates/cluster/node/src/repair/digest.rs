@@ -28,7 +28,7 @@ impl ShardFraction {
     /// The number of equal slices into which a shard is split, so that `0..WHOLE` covers all of it.
     pub(super) const WHOLE: u64 = 64;
 
-    pub(super) fn subrange_of(&self, sections: &Range<u16>) -> Range<u16> {
+    pub(super) fn select_sections(&self, sections: &Range<u16>) -> Range<u16> {
         let at = |point: u64| {
             sections.start
                 + (sections.len() as u64 * point.min(ShardFraction::WHOLE) / ShardFraction::WHOLE)
@@ -140,7 +140,7 @@ mod tests {
     fn the_parts_cover_each_section_exactly_once() {
         for sections in [0..16384, 7..30, 16385..16386] {
             let parts = (0..ShardFraction::WHOLE)
-                .flat_map(|at| ShardFraction(at..at + 1).subrange_of(&sections));
+                .flat_map(|at| ShardFraction(at..at + 1).select_sections(&sections));
             assert!(parts.eq(sections.clone()));
         }
     }

@@ -12,14 +12,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use aryavarth::{
-    CandidateKeyFilter, CorruptionDiagnosis, Effect, KeyspaceNumber, KvStore, LoggedPayload,
-    UnreadableKey, WriteBatch,
+    CandidateKeyFilter, CorruptionDiagnosis, KeyspaceNumber, KvStore, LoggedPayload, UnreadableKey,
+    WriteBatch, WriteEffect,
 };
 use aryavarth_topology::ShardId;
 
 use super::messages::RepairRequest;
 use super::rewrite::voters;
-use super::sessions::{ScanFindings, ScanPass};
+use super::sessions::{ScanPass, ScanResults};
 use super::survey::ReplicaSurvey;
 use crate::error::NodeError;
 use crate::repair::service::RepairService;
@@ -54,7 +54,7 @@ fn hidden(diagnosis: &CorruptionDiagnosis) -> Option<&UnreadableKey> {
 
 /// Tries to identify the unreadable keys in `diagnoses`, first locally and then by searching other
 /// replicas.
-pub(super) async fn identify(
+pub(super) async fn identify_hidden_keys(
     service: &Arc<RepairService>,
     diagnoses: Vec<CorruptionDiagnosis>,
 ) -> Result<(Vec<CorruptionDiagnosis>, PeerSearchCoverage), NodeError> {
@@ -65,7 +65,7 @@ pub(super) async fn identify(
         return Ok((diagnoses, PeerSearchCoverage::NoNode));
     }
     let store = service.context.store.clone();
-    let clues = store.key_clues(diagnoses.iter().filter_map(hidden));
+    let clues = store.candidate_key_filter(diagnoses.iter().filter_map(hidden));
     let groups = service.node.groups();
     let applied =
         groups.iter().filter_map(|it| Some((it.shard().0, it.last_applied()?.index.0))).collect();
@@ -103,28 +103,30 @@ fn identify_locally(
     store: &KvStore,
     diagnoses: Vec<CorruptionDiagnosis>,
 ) -> Vec<CorruptionDiagnosis> {
-    let diagnoses =
-        resolve(diagnoses, |hidden| store.identify_hidden_key(hidden, &[&hidden.corrected_key()?]));
+    let diagnoses = resolve(diagnoses, |hidden| {
+        store.identify_unreadable_key(hidden, &[&hidden.corrected_key()?])
+    });
     let diagnoses = resolve(diagnoses, |hidden| {
         let guesses = hidden.is_hashed().then(|| hidden.candidate_keys())?;
-        store.identify_hidden_key(hidden, &Vec::from_iter(guesses.iter().map(Vec::as_slice)))
+        store.identify_unreadable_key(hidden, &Vec::from_iter(guesses.iter().map(Vec::as_slice)))
     });
-    let clues = store.key_clues(diagnoses.iter().filter_map(hidden).filter(|it| it.is_hashed()));
+    let clues =
+        store.candidate_key_filter(diagnoses.iter().filter_map(hidden).filter(|it| it.is_hashed()));
     let mut candidates = Candidates::default();
     for shard in store.replicated_shards().into_iter().filter(|_| !clues.tags.is_empty()) {
         candidates.add_unapplied(store, shard, &clues);
     }
     resolve(diagnoses, |hidden| {
-        store.identify_hidden_key(hidden, &candidates.matching(hidden, |_, _| true))
+        store.identify_unreadable_key(hidden, &candidates.matching(hidden, |_, _| true))
     })
 }
 
 fn identify_with(
     store: &KvStore,
     diagnoses: Vec<CorruptionDiagnosis>,
-    found: &[(ScanFindings, WriteBatch)],
+    found: &[(ScanResults, WriteBatch)],
 ) -> Vec<CorruptionDiagnosis> {
-    let clues = store.key_clues(diagnoses.iter().filter_map(hidden));
+    let clues = store.candidate_key_filter(diagnoses.iter().filter_map(hidden));
     let mut candidates = Candidates::default();
     for record in found.iter().flat_map(|(_, listing)| listing.operations()) {
         candidates.entry(record.keyspace, record.key).is_on_peer = true;
@@ -140,7 +142,9 @@ fn identify_with(
         let likely =
             candidates.matching(hidden, |_, it| it.is_on_peer || it.is_removed_next == Some(true));
         let confirmed = candidates.matching(hidden, |key, _| apparent.as_deref() == Some(key));
-        [certain, confirmed, likely].iter().find_map(|keys| store.identify_hidden_key(hidden, keys))
+        [certain, confirmed, likely]
+            .iter()
+            .find_map(|keys| store.identify_unreadable_key(hidden, keys))
     })
 }
 
@@ -187,7 +191,7 @@ impl Candidates {
                 for it in effects.operations().filter(|it| clues.matches(it.keyspace, it.key)) {
                     self.entry(it.keyspace, it.key)
                         .is_removed_next
-                        .get_or_insert(it.effect == Effect::Remove);
+                        .get_or_insert(it.effect == WriteEffect::Remove);
                 }
             }
         }

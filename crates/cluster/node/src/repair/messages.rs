@@ -12,7 +12,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use aryavarth::{CandidateKeyFilter, EntryIndex, UnixMillis, WriteBatch};
-use aryavarth_replication::{Group, LogMark, ProposalBasis, Timeout};
+use aryavarth_replication::{Group, LogBarrier, ProposalPrecondition, Timeout};
 use aryavarth_topology::{NodeId, ShardId, effects};
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
@@ -135,7 +135,7 @@ pub(super) fn retryable_error(why: &str) -> NodeError {
 }
 
 pub(super) fn leader_of(group: &Group) -> Result<NodeId, NodeError> {
-    let leader = group.leadership().borrow().leader.as_ref().map(|leader| leader.node);
+    let leader = group.watch_leadership().borrow().leader.as_ref().map(|leader| leader.node);
     leader.ok_or_else(|| retryable_error("there is no leader"))
 }
 
@@ -173,10 +173,12 @@ async fn execute(service: &Arc<RepairService>, body: &[u8]) -> Result<Bytes, Nod
         RepairRequest::Mark { session, shard } => {
             let group = group(shard)?;
             check_space(&group)?;
-            group.propose(LogMark::from(session).to_write_batch(), ProposalBasis::Anything).await?;
+            group
+                .propose(LogBarrier::from(session).to_write_batch(), ProposalPrecondition::Anything)
+                .await?;
         }
         RepairRequest::Search { session, clues, applied } => {
-            sessions::begin_search(service, session, clues, applied)?
+            sessions::begin_key_search(service, session, clues, applied)?
         }
         RepairRequest::Step(session, pass) => return service.sessions.step(session, pass).await,
         RepairRequest::Findings(session, pass) => {
@@ -187,7 +189,13 @@ async fn execute(service: &Arc<RepairService>, body: &[u8]) -> Result<Bytes, Nod
             return rewrite::coordinate_rewrite(service, &group(shard)?, keys).await;
         }
         RepairRequest::Vote { shard, applied } => {
-            return rewrite::vote(service, &group(shard)?, EntryIndex(applied), keys).await;
+            return rewrite::handle_vote_request(
+                service,
+                &group(shard)?,
+                EntryIndex(applied),
+                keys,
+            )
+            .await;
         }
         RepairRequest::Outvoted { shard } => {
             differences::record_outvoted(service, ShardId(shard)).await
@@ -203,7 +211,7 @@ pub(super) fn encode_response<T: Serialize>(head: &T, records: &WriteBatch) -> B
 fn encode(mut bytes: Vec<u8>, head: &impl Serialize, records: &WriteBatch) -> Bytes {
     serde_json::to_writer(&mut bytes, head).expect("the keys of all maps are numbers");
     bytes.push(b'\n');
-    effects::append(records.operations(), &mut bytes);
+    effects::encode_operations(records.operations(), &mut bytes);
     bytes.into()
 }
 

@@ -41,10 +41,10 @@ fn correct(data_dir: &DataDir, options: &Options, corruption: &Error) -> Option<
     };
     let topology = saved_topology::read(data_dir)?;
     if let Some(key) = bit.key() {
-        let shard = reserved::group_in_topology(&topology, key);
+        let shard = reserved::group_for_key_in_topology(&topology, key);
         // Without another voter, nothing could confirm the correction.
         topology.replicas(shard).filter(|it| it.voters.iter().any(|voter| *voter != node))?;
-        differences::save_as_divergent(data_dir, node, shard).ok()?;
+        differences::persist_divergence(data_dir, node, shard).ok()?;
     }
     bit.correct().ok()?;
     tracing::error!(place = corruption.place(), "flipped bit corrected; check the disk");

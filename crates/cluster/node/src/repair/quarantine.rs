@@ -29,7 +29,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 const MAX_FAILURES: u32 = 5;
 
 /// The background task that quarantines corrupt regions of the log, one at a time.
-pub(crate) struct Quarantiner {
+pub(crate) struct QuarantineTask {
     lifetime: Arc<ShutdownState>,
     context: NodeContext,
     node: Arc<Node>,
@@ -40,7 +40,7 @@ pub(crate) struct Quarantiner {
     failures: u32,
 }
 
-impl Quarantiner {
+impl QuarantineTask {
     pub(crate) fn new(
         lifetime: &Arc<ShutdownState>,
         context: &NodeContext,
@@ -48,8 +48,8 @@ impl Quarantiner {
         repairs: &Arc<RepairCoordinator>,
         corruption: &Arc<CorruptionReports>,
         health: &Arc<LocalHealth>,
-    ) -> Quarantiner {
-        Quarantiner {
+    ) -> QuarantineTask {
+        QuarantineTask {
             lifetime: Arc::clone(lifetime),
             context: context.clone(),
             node: Arc::clone(node),

@@ -75,7 +75,11 @@ impl Repairer {
                 tracing::warn!(%error, "corrupt record not repaired yet; retrying");
             }
             let unrepaired = self.places.values().filter(|place| place.was_live).count();
-            self.service.corruption.counts().unrepaired.store(unrepaired as u64, Ordering::Relaxed);
+            self.service
+                .corruption
+                .repair_counts()
+                .unrepaired
+                .store(unrepaired as u64, Ordering::Relaxed);
             if was_full && self.places.len() < MAX_PENDING_REPAIRS {
                 // The list was full, so the store may not have recorded every corrupt record. Scrub
                 // to find the rest.
@@ -89,18 +93,19 @@ impl Repairer {
     async fn repair(&mut self) -> Result<(), NodeError> {
         let mut diagnoses = self.examine().await?;
         let mut searched = PeerSearchCoverage::NoNode;
-        if !self.service.corruption.waits_to_be_replaced() {
-            (diagnoses, searched) = hidden_keys::identify(&self.service, diagnoses).await?;
+        if !self.service.corruption.is_awaiting_replacement() {
+            (diagnoses, searched) =
+                hidden_keys::identify_hidden_keys(&self.service, diagnoses).await?;
         }
         let mut outcome = Ok(());
         let mut by_shard: BTreeMap<ShardId, WriteBatch> = BTreeMap::new();
         for (place, diagnosis) in self.places.values_mut().zip(&diagnoses) {
             match diagnosis {
-                CorruptionDiagnosis::Key(_, key) if reserved::is_local(key) => {
+                CorruptionDiagnosis::Key(_, key) if reserved::is_replica_local_key(key) => {
                     self.service.context.store.write_unsynced(WriteBatch::new().remove(key))?;
                 }
                 CorruptionDiagnosis::Key(keyspace, key) => {
-                    let shard = reserved::group_of(self.service.context.shards.slots(), key);
+                    let shard = reserved::group_for_key(self.service.context.shards.slots(), key);
                     by_shard.entry(shard).or_default().in_keyspace(*keyspace).remove(key);
                     place.key = Some((*keyspace, key.clone()));
                 }
@@ -133,7 +138,7 @@ impl Repairer {
                 .await??;
         for ((name, place), diagnosis) in self.places.iter_mut().zip(&diagnoses) {
             if is_live(diagnosis) && !std::mem::replace(&mut place.was_live, true) {
-                self.service.corruption.counts().found.fetch_add(1, Ordering::Relaxed);
+                self.service.corruption.repair_counts().found.fetch_add(1, Ordering::Relaxed);
                 tracing::error!(
                     error = name,
                     "corrupt record found; repairing it from another replica"
@@ -157,7 +162,7 @@ impl Repairer {
                 if matches!(diagnosis, CorruptionDiagnosis::Unused)
                     && place.restore(store) != Some(RepairOutcome::Yes)
                 {
-                    service.corruption.quarantine_later(&place.error);
+                    service.corruption.schedule_quarantine(&place.error);
                     needs_checkpoint |= place.was_live;
                 }
             }
@@ -168,7 +173,7 @@ impl Repairer {
         for (place, _) in finished.await?? {
             self.places.remove(&place.error.place());
             if place.was_live {
-                self.service.corruption.counts().repaired.fetch_add(1, Ordering::Relaxed);
+                self.service.corruption.repair_counts().repaired.fetch_add(1, Ordering::Relaxed);
                 tracing::warn!("corrupt record repaired from another replica");
             }
         }
@@ -184,7 +189,7 @@ impl PendingRepair {
     fn handle_unidentified_key(&mut self, service: &RepairService, searched: PeerSearchCoverage) {
         // The record can be quarantined, because its index entry makes reading it at startup
         // unnecessary.
-        service.corruption.quarantine_later(&self.error);
+        service.corruption.schedule_quarantine(&self.error);
         let limit = match searched {
             PeerSearchCoverage::NoNode => return,
             PeerSearchCoverage::SomeNodes => PARTIAL_SEARCH_TIME,

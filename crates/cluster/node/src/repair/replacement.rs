@@ -29,7 +29,7 @@ use crate::data_dir::DataDir;
 use crate::error::NodeError;
 use crate::files::identity_file::{FILE, IdentityFile, MembershipPhase, StoreContent};
 use crate::files::{saved_topology, unfinished_fork, version_file};
-use crate::knowledge::redundancy::{only_replica_message, shard_with_only_replica_on};
+use crate::knowledge::redundancy::{find_sole_replica_shard, sole_replica_error_message};
 use crate::membership::claims;
 use crate::membership::joining::{self, rejoin_addresses};
 use crate::messages::ReplacedNode;
@@ -79,7 +79,7 @@ pub async fn open_or_replace(
         }
         opened => {
             let opened = opened?;
-            match rollback::check(options, &opened, start).await {
+            match rollback::check_rollback_at_startup(options, &opened, start).await {
                 Err(rolled_back @ NodeError::RolledBack { .. }) if replaces => {
                     opened.close()?;
                     if let Err(error) =
@@ -126,9 +126,9 @@ pub(crate) fn mark_for_replacement(
     // decision to the other nodes, which know whether this node still has the only replica of a
     // shard.
     if let Some(shard) =
-        shard_with_only_replica_on(topology, node).filter(|_| topology.nodes().len() == 1)
+        find_sole_replica_shard(topology, node).filter(|_| topology.nodes().len() == 1)
     {
-        return Err(NodeError::Refused(only_replica_message(node, shard)));
+        return Err(NodeError::Refused(sole_replica_error_message(node, shard)));
     }
     let incarnation = Incarnation(data_dir.random_nonzero());
     let former = identity_file.incarnation;
@@ -168,7 +168,7 @@ async fn replace(
         "store not usable: asking the other nodes to replace this one"
     );
     let AddressClaim { cluster, incarnation, has_moved, .. } =
-        AddressClaim::for_process(identity, options.peer, Some(&known));
+        AddressClaim::build_address_claim(identity, options.peer, Some(&known));
     let former = ReplacedNode { node: node.0, incarnation, cluster, has_moved };
     let members = rejoin_addresses(&known, node, start);
     let welcome = match joining::request_admission(
@@ -190,7 +190,7 @@ async fn replace(
         }
     };
     put_aside(data_dir, node, &before)?;
-    let write = || joining::write_files(data_dir, identity_file.incarnation, &welcome);
+    let write = || joining::write_membership_files(data_dir, identity_file.incarnation, &welcome);
     joining::retry_while_disk_full(write).await.map(drop)
 }
 
@@ -216,7 +216,7 @@ pub fn is_being_replaced(data_dir: &DataDir) -> bool {
 
 /// Returns whether the store is still in the data directory, rather than moved aside.
 fn has_store(data_dir: &DataDir) -> bool {
-    matches!(KvStore::folder(&**data_dir.disk(), data_dir.directory()), Ok(Some(_)))
+    matches!(KvStore::find_store_folder(&**data_dir.disk(), data_dir.directory()), Ok(Some(_)))
 }
 
 /// Moves the corrupt store aside, for the operator to inspect and delete.
@@ -230,7 +230,7 @@ fn put_aside(
     let to = directory.join(format!("{DAMAGED_STORE_PREFIX}{node}"));
     let put = || -> io::Result<()> {
         disk.create_directory(&to)?;
-        if let Some(from) = KvStore::folder(&**disk, directory)? {
+        if let Some(from) = KvStore::find_store_folder(&**disk, directory)? {
             disk.rename(&from, &to.join(from.file_name().unwrap_or_default()))?;
         }
         // Sync both directories before the identity file names the new node, which must never see
@@ -256,7 +256,7 @@ fn put_aside(
 mod tests {
     use std::sync::Arc;
 
-    use aryavarth::disk::sim::{CallKind, CrashPlan, FailedSync, Fault, SimDisk};
+    use aryavarth::disk::sim::{CallKind, CrashPlan, Fault, SimDisk, SyncFailureMode};
     use aryavarth_topology::{
         ClusterId, NewNode, NodeSet, ReplicationFactor, ShardCount, ShardMap, TopologyChange,
     };
@@ -308,7 +308,7 @@ mod tests {
     fn a_store_that_was_moved_aside_does_not_return_after_a_power_failure() {
         let disk = SimDisk::new();
         let data_dir = DataDir::on_disk(Arc::new(disk.clone()), "/node");
-        let options = Options::tiny().disk(Arc::new(disk.clone()));
+        let options = Options::tiny_for_tests().disk(Arc::new(disk.clone()));
         KvStore::open_with(data_dir.directory(), options).unwrap().close().unwrap();
         let shards = ShardCount::new(2).unwrap();
         let known = Topology::bootstrap(ClusterId(7), shards, ReplicationFactor::Three, node(1));
@@ -318,7 +318,7 @@ mod tests {
         let phase = MembershipPhase::Member { cluster, node: NodeId(1), shards, replicas };
         let identity_file = IdentityFile { incarnation: Incarnation(1), phase };
         // Make the first attempt fail between the rename and the directory syncs.
-        disk.fail_next(CallKind::SyncDirectory, Fault::SyncFails(FailedSync::Kept));
+        disk.fail_next(CallKind::SyncDirectory, Fault::SyncFails(SyncFailureMode::Kept));
         put_aside(&data_dir, NodeId(1), &identity_file).unwrap_err();
         assert!(!has_store(&data_dir));
         put_aside(&data_dir, NodeId(1), &identity_file).unwrap();
@@ -330,7 +330,7 @@ mod tests {
     fn a_replaced_node_awaits_its_first_replica_once_its_store_is_moved_aside() {
         let disk = SimDisk::new();
         let data_dir = DataDir::on_disk(Arc::new(disk.clone()), "/node");
-        let options = Options::tiny().disk(Arc::new(disk));
+        let options = Options::tiny_for_tests().disk(Arc::new(disk));
         KvStore::open_with(data_dir.directory(), options).unwrap().close().unwrap();
         let shards = ShardCount::new(2).unwrap();
         let mut known =

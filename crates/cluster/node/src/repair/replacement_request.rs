@@ -78,9 +78,9 @@ impl ReplacementRequester {
         if matches!(self.service.identity_file.lock().phase, MembershipPhase::Replacing { .. }) {
             return Ok(());
         }
-        let goes = self.service.corruption.waits_to_be_replaced()
+        let goes = self.service.corruption.is_awaiting_replacement()
             && self.service.context.host.policy().on_damage == OnCorruption::Replace;
-        let question = match (goes, topology.corruption(self.service.knowledge.id())) {
+        let question = match (goes, topology.corruption_state(self.service.knowledge.id())) {
             (true, _) => PeerRequest::MayGo,
             (false, Some(_)) => PeerRequest::Stays,
             (false, None) => return Ok(()),
@@ -98,7 +98,9 @@ impl ReplacementRequester {
     /// Transfers leaderships to intact nodes.
     async fn transfer_to_intact_nodes(&self) {
         for group in self.service.node.groups() {
-            let Some(to) = self.service.transfers.fitness.intact_successor(&group).await else {
+            let Some(to) =
+                self.service.transfers.fitness.choose_uncorrupted_successor(&group).await
+            else {
                 continue;
             };
             let shard = group.shard();
@@ -145,7 +147,7 @@ pub(crate) async fn allow_leave(
         }
         // Never withdraw an earlier permission here, because this request may be delayed and the
         // node may already have left.
-        let corruption = match (topology.corruption(node), &may_go) {
+        let corruption = match (topology.corruption_state(node), &may_go) {
             (Some(CorruptionState::Goes), _) | (_, Ok(())) => CorruptionState::Goes,
             _ => CorruptionState::Waits,
         };

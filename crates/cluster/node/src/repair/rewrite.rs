@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use aryavarth::{Effect, EntryIndex, EntryRef, KvStore, Operation, UnixMillis, WriteBatch};
+use aryavarth::{EntryIndex, EntryRef, KvStore, Operation, UnixMillis, WriteBatch, WriteEffect};
 use aryavarth_replication::{Group, GroupStatus, MemberRole, ShardData, Timeout};
 use aryavarth_topology::{NodeId, group_name};
 use bytes::Bytes;
@@ -23,7 +23,7 @@ use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
 use super::messages::{RepairRequest, check_space, encode_response, leader_of, retryable_error};
-use super::verdict::{RecordVote, RepairVerdict, decide};
+use super::verdict::{RecordVote, RepairVerdict, decide_repair_verdict};
 use crate::error::NodeError;
 use crate::repair::service::RepairService;
 use crate::reserved;
@@ -140,8 +140,9 @@ pub(super) async fn coordinate_rewrite(
     let turn =
         tokio::time::timeout(service.knowledge.timing().scale(APPLY_TIMEOUT), turn.lock_owned());
     let _turn = turn.await.map_err(|_| retryable_error("another repair takes long"))?;
-    let watch =
-        group.watch(&keys).ok_or_else(|| retryable_error("the node cannot lead a repair now"))?;
+    let watch = group
+        .watch_keys(&keys)
+        .ok_or_else(|| retryable_error("the node cannot lead a repair now"))?;
     let status = group.status();
     let voters = voters(&status);
     group
@@ -149,7 +150,7 @@ pub(super) async fn coordinate_rewrite(
         .await?;
     let slots = Arc::clone(service.context.shards.slots());
     if !service.context.shards.get(shard).is_ready() {
-        slots.open(service.data.split_off(shard)?);
+        slots.add_shards(service.data.split_off(shard)?);
     }
     let request = RepairRequest::Vote { shard: shard.0, applied: watch.start_index().0 };
     let votes = collect(service, &status, &request, &keys).await;
@@ -159,7 +160,8 @@ pub(super) async fn coordinate_rewrite(
     let unwritten = watch.unwritten_keys().await?;
     let counted = run_blocking("compare records", move || {
         let is_open = |it: &Operation<'_>| {
-            unwritten.contains(it.keyspace, it.key) && reserved::group_of(&slots, it.key) == shard
+            unwritten.contains(it.keyspace, it.key)
+                && reserved::group_for_key(&slots, it.key) == shard
         };
         (tally_votes(&keys, is_open, &votes, &voters), unwritten)
     });
@@ -169,7 +171,7 @@ pub(super) async fn coordinate_rewrite(
             "the replica of {} on node {node} differs from the majority; repairing it",
             group_name(shard)
         );
-        service.corruption.counts().outvoted.fetch_add(1, Ordering::Relaxed);
+        service.corruption.repair_counts().outvoted.fetch_add(1, Ordering::Relaxed);
         RepairRequest::Outvoted { shard: shard.0 }.send::<()>(service, node).await?;
     }
     if !records.is_empty() {
@@ -212,7 +214,7 @@ fn tally_votes(
             is_odd: vote.is_odd,
             now: UnixMillis(vote.now),
         }));
-        match decide(&ballots, voters.len()) {
+        match decide_repair_verdict(&ballots, voters.len()) {
             RepairVerdict::Write(record) => {
                 written.in_keyspace(keyspace).push(key, record);
                 let others = votes
@@ -233,7 +235,7 @@ fn tally_votes(
 
 /// Handles a vote request by reading this replica's records for `keys`, once it has applied the log
 /// up to `applied`.
-pub(super) async fn vote(
+pub(super) async fn handle_vote_request(
     service: &Arc<RepairService>,
     group: &Group,
     applied: EntryIndex,
@@ -263,7 +265,9 @@ fn read(store: &KvStore, keys: &WriteBatch) -> aryavarth::Result<(BTreeSet<usize
         let found =
             store.read_in_keyspace(keyspace, key, |EntryRef { value, tag, expires_at, .. }| {
                 records.truncate(number);
-                records.in_keyspace(keyspace).push(key, Effect::Set { value, tag, expires_at });
+                records
+                    .in_keyspace(keyspace)
+                    .push(key, WriteEffect::Set { value, tag, expires_at });
             });
         if !matches!(found, Ok(Some(()))) {
             records.truncate(number);

@@ -37,7 +37,7 @@ use crate::error::NodeError;
 use crate::files::identity_file::{IdentityFile, MembershipPhase, StoreContent};
 use crate::files::saved_topology;
 use crate::knowledge::ClusterStateCache;
-use crate::knowledge::redundancy::shard_with_only_replica_on;
+use crate::knowledge::redundancy::find_sole_replica_shard;
 use crate::lifetime::ShutdownState;
 use crate::membership::joining::{self, rejoin_addresses};
 use crate::messages::{NodeLogProgress, PeerRequest, PeerResponse, decode, encode};
@@ -175,7 +175,7 @@ impl LogPositions {
     }
 
     /// Returns the highest sequence number that `node` had synced before its process `run` started.
-    pub fn synced_before_run(&self, node: NodeId, run: u64) -> u64 {
+    pub fn last_synced_before_restart(&self, node: NodeId, run: u64) -> u64 {
         self.nodes.get(&node).copied().unwrap_or_default().before(run)
     }
 
@@ -200,7 +200,7 @@ impl LogPositions {
     }
 }
 
-pub(crate) fn end_of_log(store: &KvStore) -> aryavarth::Result<Sequence> {
+pub(crate) fn log_end_sequence(store: &KvStore) -> aryavarth::Result<Sequence> {
     // Writing an empty batch has no effect, but returns the last sequence number.
     store.write_unsynced(&WriteBatch::new())
 }
@@ -212,7 +212,7 @@ pub(crate) fn end_of_log(store: &KvStore) -> aryavarth::Result<Sequence> {
 /// # Errors
 /// Returns [`NodeError::RolledBack`] if the log is shorter than reported, and
 /// [`NodeError::Refused`] if the cluster was recovered without this node.
-pub(crate) async fn check(
+pub(crate) async fn check_rollback_at_startup(
     options: &ClusterOptions,
     store: &KvStore,
     start: &StartupMode,
@@ -226,7 +226,7 @@ pub(crate) async fn check(
     if replicas == StoreContent::Nothing || !store.is_replicated() {
         return Ok(());
     }
-    let end = end_of_log(store)?.0;
+    let end = log_end_sequence(store)?.0;
     let others = rejoin_addresses(&known, node, start);
     let begun = Instant::now();
     loop {
@@ -349,16 +349,14 @@ impl RollbackDetector {
     }
 
     /// Returns the last known state of another node and its log, for that node's rollback check.
-    pub(crate) fn progress_of(&self, node: NodeId) -> NodeLogProgress {
-        let synced = self.positions().synced_before_run(node, 0);
+    pub(crate) fn node_log_progress(&self, node: NodeId) -> NodeLogProgress {
+        let synced = self.positions().last_synced_before_restart(node, 0);
         let known = self.knowledge.lock();
         let is_running =
             known.last_seen.is_running(node, Instant::now(), known.timing.scale(FAILURE_TIMEOUT));
-        let is_alone = known
-            .topology
-            .as_ref()
-            .is_some_and(|it| shard_with_only_replica_on(it, node).is_some());
-        let excluded = exclusion::ids(&self.node.roster().excluded());
+        let is_alone =
+            known.topology.as_ref().is_some_and(|it| find_sole_replica_shard(it, node).is_some());
+        let excluded = exclusion::raw_node_ids(&self.node.peer_registry().excluded_nodes());
         let excluded_from = excluded.contains(&node.0).then_some((self.cluster.0, excluded));
         NodeLogProgress { synced, is_running, is_alone, excluded_from }
     }
@@ -374,7 +372,7 @@ impl RollbackDetector {
         let is_alone = self
             .knowledge
             .topology()
-            .is_some_and(|it| shard_with_only_replica_on(&it, self.knowledge.id()).is_some());
+            .is_some_and(|it| find_sole_replica_shard(&it, self.knowledge.id()).is_some());
         if !is_alone {
             self.context.host.shutdown(rolled_back);
         } else if !std::mem::replace(&mut self.positions().is_reported, true) {
@@ -395,21 +393,27 @@ mod tests {
     fn a_position_reported_by_the_same_process_is_no_rollback() {
         let mut log_positions = LogPositions::default();
         log_positions.record_synced(NODE, 7, 0);
-        assert_eq!(log_positions.synced_before_run(NODE, 7), 0);
+        assert_eq!(log_positions.last_synced_before_restart(NODE, 7), 0);
         log_positions.record_synced(NODE, 7, 100);
         assert_eq!(
-            (log_positions.synced_before_run(NODE, 7), log_positions.synced_before_run(NODE, 8)),
+            (
+                log_positions.last_synced_before_restart(NODE, 7),
+                log_positions.last_synced_before_restart(NODE, 8)
+            ),
             (0, 100)
         );
         log_positions.record_synced(NODE, 8, 120);
         assert_eq!(
-            (log_positions.synced_before_run(NODE, 8), log_positions.synced_before_run(NODE, 9)),
+            (
+                log_positions.last_synced_before_restart(NODE, 8),
+                log_positions.last_synced_before_restart(NODE, 9)
+            ),
             (100, 120)
         );
         // The highest position is retained, so the rollback is detected again at every startup.
         log_positions.record_synced(NODE, 9, 50);
         log_positions.record_synced(NODE, 10, 50);
-        assert_eq!(log_positions.synced_before_run(NODE, 10), 120);
+        assert_eq!(log_positions.last_synced_before_restart(NODE, 10), 120);
     }
 
     #[test]
@@ -417,20 +421,33 @@ mod tests {
         let mut log_positions = LogPositions::default();
         log_positions.record_synced(NODE, 7, 100);
         log_positions.record_restart(NODE, 8, 200);
-        assert_eq!(log_positions.synced_before_run(NODE, 7), 0, "process 8 may run on a copy");
         assert_eq!(
-            (log_positions.synced_before_run(NODE, 8), log_positions.synced_before_run(NODE, 9)),
+            log_positions.last_synced_before_restart(NODE, 7),
+            0,
+            "process 8 may run on a copy"
+        );
+        assert_eq!(
+            (
+                log_positions.last_synced_before_restart(NODE, 8),
+                log_positions.last_synced_before_restart(NODE, 9)
+            ),
             (100, 200)
         );
         // The disk is rolled back, and process 9 also exits before it is accepted.
         log_positions.record_restart(NODE, 9, 150);
         assert_eq!(
-            (log_positions.synced_before_run(NODE, 9), log_positions.synced_before_run(NODE, 10)),
+            (
+                log_positions.last_synced_before_restart(NODE, 9),
+                log_positions.last_synced_before_restart(NODE, 10)
+            ),
             (200, 200)
         );
         log_positions.record_synced(NODE, 10, 160);
         assert_eq!(
-            (log_positions.synced_before_run(NODE, 10), log_positions.synced_before_run(NODE, 11)),
+            (
+                log_positions.last_synced_before_restart(NODE, 10),
+                log_positions.last_synced_before_restart(NODE, 11)
+            ),
             (200, 200)
         );
     }
@@ -444,7 +461,10 @@ mod tests {
         // A delayed heartbeat from the accepted process must be ignored.
         log_positions.record_restart(NODE, 8, 205);
         assert_eq!(
-            (log_positions.synced_before_run(NODE, 8), log_positions.synced_before_run(NODE, 9)),
+            (
+                log_positions.last_synced_before_restart(NODE, 8),
+                log_positions.last_synced_before_restart(NODE, 9)
+            ),
             (100, 210)
         );
     }
@@ -456,7 +476,7 @@ mod tests {
         log_positions.record_restart(NODE, 8, 200);
         log_positions.forget_restarts(NODE);
         log_positions.record_synced(NODE, 7, 110);
-        assert_eq!(log_positions.synced_before_run(NODE, 9), 110);
+        assert_eq!(log_positions.last_synced_before_restart(NODE, 9), 110);
     }
 
     #[test]
@@ -467,7 +487,10 @@ mod tests {
         data_dir.replace(FILE, old).unwrap();
         let mut log_positions = LogPositions::read(&data_dir, ClusterId(5));
         assert_eq!(
-            (log_positions.synced_before_run(NODE, 7), log_positions.synced_before_run(NODE, 8)),
+            (
+                log_positions.last_synced_before_restart(NODE, 7),
+                log_positions.last_synced_before_restart(NODE, 8)
+            ),
             (40, 100)
         );
         log_positions.record_restart(NODE, 8, 200);
@@ -475,7 +498,10 @@ mod tests {
         data_dir.replace(FILE, &serde_json::to_vec(&written).unwrap()).unwrap();
         let log_positions = LogPositions::read(&data_dir, ClusterId(5));
         assert_eq!(
-            (log_positions.synced_before_run(NODE, 8), log_positions.synced_before_run(NODE, 9)),
+            (
+                log_positions.last_synced_before_restart(NODE, 8),
+                log_positions.last_synced_before_restart(NODE, 9)
+            ),
             (100, 200)
         );
     }
@@ -492,10 +518,16 @@ mod tests {
         let mut log_positions = LogPositions::read(&data_dir, ClusterId(5));
         log_positions.record_synced(NODE, 7, 110);
         assert_eq!(
-            (log_positions.synced_before_run(NODE, 7), log_positions.synced_before_run(NODE, 8)),
+            (
+                log_positions.last_synced_before_restart(NODE, 7),
+                log_positions.last_synced_before_restart(NODE, 8)
+            ),
             (40, 110)
         );
-        assert_eq!(LogPositions::read(&data_dir, ClusterId(6)).synced_before_run(NODE, 8), 0);
+        assert_eq!(
+            LogPositions::read(&data_dir, ClusterId(6)).last_synced_before_restart(NODE, 8),
+            0
+        );
     }
 
     #[test]

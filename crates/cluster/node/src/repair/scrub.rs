@@ -147,7 +147,7 @@ impl Scrubber {
                 tracing::error!(error = place.error.place(), "corrupt segment header repaired");
             }
             CorruptContent::Unused => {
-                if self.corruption.quarantine_later(&place.error) {
+                if self.corruption.schedule_quarantine(&place.error) {
                     self.repairs.counts.found.fetch_add(1, Ordering::Relaxed);
                     tracing::error!(
                         error = place.error.place(),

@@ -15,7 +15,7 @@ use crate::knowledge::ClusterStateCache;
 use crate::leadership::transfer::LeadershipTransfers;
 use crate::lifetime::ShutdownState;
 use crate::meta_client::MetaClient;
-use crate::own_heartbeats::Heartbeats;
+use crate::own_heartbeats::OutgoingHeartbeatState;
 use crate::peers::Peers;
 use crate::repair::differences::DivergenceTracker;
 use crate::repair::sessions::RepairSessions;
@@ -28,7 +28,7 @@ pub(crate) struct RepairService {
     pub(super) lifetime: Arc<ShutdownState>,
     pub(super) knowledge: Arc<ClusterStateCache>,
     pub(super) peers: Arc<Peers>,
-    pub(super) heartbeats: Arc<Heartbeats>,
+    pub(super) heartbeats: Arc<OutgoingHeartbeatState>,
     pub(super) meta_client: Arc<MetaClient>,
     pub(super) corruption: Arc<CorruptionReports>,
     pub(super) transfers: Arc<LeadershipTransfers>,

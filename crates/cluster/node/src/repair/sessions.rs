@@ -14,8 +14,8 @@ use aryavarth::{
     CandidateKeyFilter, EntryIndex, EntryRef, ScanStatus, Snapshot, SnapshotScan, UnixMillis,
     WriteBatch,
 };
-use aryavarth_replication::{Group, LogMark, ShardData, Timeout};
-use aryavarth_topology::{ShardId, Slots};
+use aryavarth_replication::{Group, LogBarrier, ShardData, Timeout};
+use aryavarth_topology::{ShardId, SlotOwners};
 use bytes::Bytes;
 use futures_util::future::join_all;
 use parking_lot::Mutex;
@@ -45,9 +45,9 @@ const STEP: u64 = 2 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct SessionId(pub u64);
 
-impl From<SessionId> for LogMark {
-    fn from(session: SessionId) -> LogMark {
-        LogMark(session.0)
+impl From<SessionId> for LogBarrier {
+    fn from(session: SessionId) -> LogBarrier {
+        LogBarrier(session.0)
     }
 }
 
@@ -60,7 +60,7 @@ pub(super) enum ScanPass {
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct ScanFindings {
+pub(super) struct ScanResults {
     /// The shards that were scanned, each with a log index that it had applied. For a comparison,
     /// this is exactly the last applied index.
     pub applied: BTreeMap<u16, u64>,
@@ -70,7 +70,7 @@ pub(super) struct ScanFindings {
 /// Determines which records a session scans.
 enum Scope {
     Comparison { sections: Vec<Range<u16>>, expired_by: UnixMillis },
-    Search { clues: CandidateKeyFilter, slots: Arc<Slots> },
+    Search { clues: CandidateKeyFilter, slots: Arc<SlotOwners> },
 }
 
 struct Session {
@@ -136,7 +136,7 @@ pub(super) fn begin_comparison(
     expired_by: UnixMillis,
 ) -> Result<(), NodeError> {
     let shard = group.shard();
-    let mark = group.expect_mark(id.into());
+    let mark = group.register_barrier(id.into());
     let own = Arc::clone(service);
     begin(service, id, async move {
         let (index, _records) = mark.await.map_err(|_| retryable_error("the mark was missed"))?;
@@ -147,7 +147,7 @@ pub(super) fn begin_comparison(
     })
 }
 
-pub(super) fn begin_search(
+pub(super) fn begin_key_search(
     service: &Arc<RepairService>,
     id: SessionId,
     clues: CandidateKeyFilter,
@@ -227,10 +227,14 @@ impl Session {
         if !service.data.is_point_in_time_consistent(shard) {
             return Err(retryable_error("a snapshot has brought newer records"));
         }
-        let sections = reserved::sections(Arc::clone(service.context.shards.slots()));
-        let sections = sections(shard, &service.data.split_off(shard)?);
         let sections =
-            sections.iter().map(|all| part.subrange_of(all)).filter(|it| !it.is_empty()).collect();
+            reserved::shard_sections_callback(Arc::clone(service.context.shards.slots()));
+        let sections = sections(shard, &service.data.split_off(shard)?);
+        let sections = sections
+            .iter()
+            .map(|all| part.select_sections(all))
+            .filter(|it| !it.is_empty())
+            .collect();
         let scope = Scope::Comparison { sections, expired_by };
         Ok(Session { snapshot, scope, applied: [(shard.0, index.0)].into(), running: None })
     }
@@ -238,14 +242,14 @@ impl Session {
     fn includes(&self, entry: &EntryRef<'_>) -> bool {
         match &self.scope {
             Scope::Comparison { sections, expired_by } => {
-                let section = reserved::section_of(entry.key);
+                let section = reserved::section_for_key(entry.key);
                 sections.iter().any(|sections| sections.contains(&section))
                     && entry.expires_at.is_none_or(|deadline| deadline > *expired_by)
-                    && !reserved::is_local(entry.key)
+                    && !reserved::is_replica_local_key(entry.key)
             }
             Scope::Search { clues, slots } => {
                 clues.matches(entry.keyspace, entry.key)
-                    && self.applied.contains_key(&reserved::group_of(slots, entry.key).0)
+                    && self.applied.contains_key(&reserved::group_for_key(slots, entry.key).0)
             }
         }
     }
@@ -258,7 +262,7 @@ impl Session {
             pass,
             scan: match &self.scope {
                 Scope::Comparison { sections, .. } => self.snapshot.scan_sections(sections.clone()),
-                Scope::Search { clues, .. } => self.snapshot.scan_for(clues),
+                Scope::Search { clues, .. } => self.snapshot.scan_candidate_keys(clues),
             },
             status: ScanStatus::InProgress,
             digest: ReplicaDigest::default(),
@@ -296,7 +300,7 @@ impl Session {
             .filter(|it| it.pass == *pass && it.status == ScanStatus::Complete);
         let running = running.ok_or_else(|| retryable_error("the pass is not complete"))?;
         let findings =
-            ScanFindings { applied: self.applied.clone(), digest: running.digest.clone() };
+            ScanResults { applied: self.applied.clone(), digest: running.digest.clone() };
         Ok(encode_response(&findings, &running.listing))
     }
 }

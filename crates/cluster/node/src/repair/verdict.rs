@@ -7,13 +7,13 @@
 //! | they differ, with no majority | disputed: nothing is changed |
 //! | they agree, and all other responses are corrupt | write that record, unless only divergent replicas have it; a deletion requires responses from all voters |
 
-use aryavarth::{Effect, UnixMillis};
+use aryavarth::{UnixMillis, WriteEffect};
 
 /// One voter's version of a key.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct RecordVote<'r> {
     /// The voter's record, or `None` if it is corrupt.
-    pub record: Option<Effect<'r>>,
+    pub record: Option<WriteEffect<'r>>,
     /// Whether the voter's replica was outvoted earlier and has not been verified since.
     pub is_odd: bool,
     /// The time on the voter's expiry clock just after it read the record.
@@ -22,17 +22,20 @@ pub(super) struct RecordVote<'r> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum RepairVerdict<'r> {
-    Write(Effect<'r>),
+    Write(WriteEffect<'r>),
     Disputed,
     Undecided,
 }
 
-pub(super) fn decide<'r>(ballots: &[RecordVote<'r>], voters: usize) -> RepairVerdict<'r> {
+pub(super) fn decide_repair_verdict<'r>(
+    ballots: &[RecordVote<'r>],
+    voters: usize,
+) -> RepairVerdict<'r> {
     let intact = || ballots.iter().filter_map(|ballot| ballot.record);
     let latest = ballots.iter().map(|ballot| ballot.now).max().unwrap_or_default();
     let is_expiring =
-        |record| matches!(record, Effect::Set { expires_at: Some(at), .. } if at <= latest);
-    let votes = |record: &Effect<'r>| intact().filter(|other| other == record).count();
+        |record| matches!(record, WriteEffect::Set { expires_at: Some(at), .. } if at <= latest);
+    let votes = |record: &WriteEffect<'r>| intact().filter(|other| other == record).count();
     let Some(best) = intact().max_by_key(votes) else { return RepairVerdict::Undecided };
     if 2 * ballots.len() <= voters || intact().any(is_expiring) {
         return RepairVerdict::Undecided;
@@ -44,7 +47,7 @@ pub(super) fn decide<'r>(ballots: &[RecordVote<'r>], voters: usize) -> RepairVer
         return RepairVerdict::Disputed;
     }
     let is_trusted = ballots.iter().any(|ballot| ballot.record.is_some() && !ballot.is_odd);
-    match is_trusted && (best != Effect::Remove || ballots.len() == voters) {
+    match is_trusted && (best != WriteEffect::Remove || ballots.len() == voters) {
         true => RepairVerdict::Write(best),
         false => RepairVerdict::Undecided,
     }
@@ -62,8 +65,8 @@ mod tests {
         let expires_at = (value == b"e").then_some(UnixMillis(5));
         let record = match value {
             b"?" => None,
-            b"-" => Some(Effect::Remove),
-            _ => Some(Effect::Set { value, tag: ValueTag::PLAIN, expires_at }),
+            b"-" => Some(WriteEffect::Remove),
+            _ => Some(WriteEffect::Set { value, tag: ValueTag::PLAIN, expires_at }),
         };
         RecordVote {
             record,
@@ -93,7 +96,7 @@ mod tests {
             ("e--", 3, RepairVerdict::Undecided),
         ] {
             let ballots: Vec<_> = answers.as_bytes().chunks(1).map(ballot).collect();
-            assert_eq!(decide(&ballots, voters), verdict, "{answers} of {voters}");
+            assert_eq!(decide_repair_verdict(&ballots, voters), verdict, "{answers} of {voters}");
         }
     }
 }

@@ -20,14 +20,14 @@ use aryavarth_topology::ShardId;
 type Applied = BTreeMap<ShardId, EntryIndex>;
 
 #[derive(Debug, Default)]
-pub(super) struct EntryAges {
+pub(super) struct EntryAgeTracker {
     old: Applied,
     marked: Applied,
     /// Total number of bytes that the store had appended when `marked` was recorded.
     marked_at: u64,
 }
 
-impl EntryAges {
+impl EntryAgeTracker {
     /// Records the current applied index of each group as a reference point for entry ages, if at
     /// least `kept` bytes were appended since the previous one.
     pub(super) fn advance(&mut self, appended: u64, kept: u64, applied: impl FnOnce() -> Applied) {
@@ -37,7 +37,7 @@ impl EntryAges {
         }
     }
 
-    pub(super) fn last_old_entry(&self, shard: ShardId) -> Option<EntryIndex> {
+    pub(super) fn last_aged_out_index(&self, shard: ShardId) -> Option<EntryIndex> {
         self.old.get(&shard).copied()
     }
 }
@@ -48,13 +48,13 @@ mod tests {
 
     #[test]
     fn an_entry_is_old_after_one_to_two_times_the_kept_bytes() {
-        let mut ages = EntryAges::default();
+        let mut ages = EntryAgeTracker::default();
         let shard = ShardId(0);
         let old = [50, 100, 199, 200, 299, 300].map(|appended| {
             ages.advance(appended, 100, || [(shard, EntryIndex(appended))].into());
-            ages.last_old_entry(shard).map(|index| index.0)
+            ages.last_aged_out_index(shard).map(|index| index.0)
         });
         assert_eq!(old, [None, None, None, Some(100), Some(100), Some(200)]);
-        assert_eq!(ages.last_old_entry(ShardId(1)), None);
+        assert_eq!(ages.last_aged_out_index(ShardId(1)), None);
     }
 }

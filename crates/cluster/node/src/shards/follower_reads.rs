@@ -26,7 +26,7 @@ use crate::knowledge::ClusterStateCache;
 use crate::messages::{PeerRequest, PeerResponse};
 use crate::peers::Peers;
 use crate::planted;
-use crate::timeouts::PROMPT_TIMEOUT;
+use crate::timeouts::QUICK_REQUEST_TIMEOUT;
 
 /// Timeout for a read index request, which takes one round trip to the leader and up to two from
 /// the leader to a quorum.
@@ -68,7 +68,7 @@ impl FollowerReads {
         }
         let coming_in = || NodeError::Later("a snapshot is coming in".to_owned());
         let snapshots = group.snapshot_count().ok_or_else(coming_in)?;
-        let asked = clock::monotonic();
+        let asked = clock::monotonic_now();
         let index = match self
             .peers
             .send_request(leader, &PeerRequest::ReadIndex(shard.0), READ_INDEX_TIMEOUT)
@@ -78,12 +78,12 @@ impl FollowerReads {
             other => return Err(other.into_error()),
         };
         if !planted::follower_does_not_wait() {
-            group.wait_applied(index, self.knowledge.timing().scale(PROMPT_TIMEOUT)).await?;
+            group.wait_applied(index, self.knowledge.timing().scale(QUICK_REQUEST_TIMEOUT)).await?;
         }
         if group.snapshot_count() != Some(snapshots) {
             return Err(coming_in());
         }
-        self.context.shards.get(shard).mark_fresh(asked, snapshots);
+        self.context.shards.get(shard).record_caught_up(asked, snapshots);
         Ok(())
     }
 }

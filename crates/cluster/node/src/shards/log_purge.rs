@@ -30,12 +30,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::{DiskFullness, Stats};
-use aryavarth_base::blocking::in_place;
+use aryavarth_base::blocking::run_blocking_in_place;
 use aryavarth_replication::{EntryIndex, Group, GroupStatus, MemberStatus, Node, Role, Timeout};
 use aryavarth_topology::{META_GROUP, NodeId, ShardId, Usages};
 use parking_lot::Mutex;
 
-use super::entry_ages::EntryAges;
+use super::entry_ages::EntryAgeTracker;
 use super::missed_entries::{MIN_NODE_RETENTION_BYTES, MissedEntries, RetentionBudget};
 use crate::context::NodeContext;
 use crate::idle_watch::IdleScanTracker;
@@ -128,7 +128,7 @@ pub(crate) struct LogPurger {
     node: Arc<Node>,
     usages: Arc<Mutex<Usages>>,
     receivers: SnapshotReceivers,
-    ages: EntryAges,
+    ages: EntryAgeTracker,
 }
 
 impl LogPurger {
@@ -144,7 +144,7 @@ impl LogPurger {
             node: Arc::clone(node),
             usages: Arc::clone(usages),
             receivers: SnapshotReceivers::default(),
-            ages: EntryAges::default(),
+            ages: EntryAgeTracker::default(),
         }
     }
 
@@ -152,7 +152,7 @@ impl LogPurger {
         let mut idle = IdleScanTracker::default();
         while !self.lifetime.is_stopping() {
             self.rest().await;
-            let limits = (self.context.host.policy().log_keep, self.context.store.fullness());
+            let limits = (self.context.host.policy().log_keep, self.context.store.disk_fullness());
             if !self.lifetime.is_stopping() && idle.is_due(&self.node, limits) {
                 self.purge_once().await;
             }
@@ -164,7 +164,7 @@ impl LogPurger {
     async fn rest(&self) {
         for _ in 0..INTERVAL.as_millis() / SHORT_INTERVAL.as_millis() {
             self.lifetime.sleep_unless_stopping(SHORT_INTERVAL).await;
-            if self.context.store.fullness() != DiskFullness::Ample {
+            if self.context.store.disk_fullness() != DiskFullness::Ample {
                 return;
             }
         }
@@ -175,7 +175,7 @@ impl LogPurger {
         let most = self.context.host.policy().log_keep;
         let keep = most.min(TAIL);
         // Reading the statistics can block while a large entry is being appended.
-        let stats = in_place(|| self.context.store.stats());
+        let stats = run_blocking_in_place(|| self.context.store.stats());
         let allowance = RetentionBudget::for_store(&self.context.store, &stats);
         let crowded = stats.compaction_debt.saturating_mul(4) > stats.log_bytes;
         let old = kept_bytes(&stats);
@@ -185,9 +185,9 @@ impl LogPurger {
         });
         // Once any entry is too old, also purge those that nearly are, to avoid a tiny purge on
         // every run.
-        let nearly_old = self.context.store.last_entries_beyond_distance(old / 4 * 3);
-        let old = self.context.store.last_entries_beyond_distance(old);
-        let fullness = self.context.store.fullness();
+        let nearly_old = self.context.store.purge_points_for_retention(old / 4 * 3);
+        let old = self.context.store.purge_points_for_retention(old);
+        let fullness = self.context.store.disk_fullness();
         let has_stale = stats.stale_bytes.saturating_mul(STALE_BYTES_DIVISOR) > stats.log_bytes;
         // Shorten the tail when space is scarce, because compaction cannot free a segment that
         // contains retained entries.
@@ -205,7 +205,7 @@ impl LogPurger {
         for group in self.node.groups() {
             let most = if group.shard() == META_GROUP { most.min(META_KEEP) } else { most };
             let old = old.get(&group.shard()).and(nearly_old.get(&group.shard()).copied());
-            let old = old.max(self.ages.last_old_entry(group.shard()));
+            let old = old.max(self.ages.last_aged_out_index(group.shard()));
             let status = group.status();
             let Some(goal) = goal(
                 &status,
@@ -244,7 +244,7 @@ impl LogPurger {
     fn missed(&self, group: &Group) -> Option<MissedEntries> {
         let shard = group.shard();
         let first = group.first_needed_index();
-        let bytes = self.context.store.existing_replica(shard)?.bytes_from(first).ok()?;
+        let bytes = self.context.store.existing_replica(shard)?.total_bytes_from(first).ok()?;
         let size = self.usages.lock().get(&shard).and_then(|usage| usage.bytes);
         Some(MissedEntries { shard, first, bytes, shard_bytes: size.map(|it| it.total + it.error) })
     }

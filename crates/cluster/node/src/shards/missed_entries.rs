@@ -57,9 +57,9 @@ impl RetentionBudget {
         // Exclude the meta group from the shard count, because it holds almost no data.
         let shards = memory.len().saturating_sub(1).max(1) as u64;
         RetentionBudget {
-            fullness: store.fullness(),
+            fullness: store.disk_fullness(),
             too_old: store
-                .last_entries_beyond_distance(snapshots.max(MIN_NODE_RETENTION_BYTES).min(spare)),
+                .purge_points_for_retention(snapshots.max(MIN_NODE_RETENTION_BYTES).min(spare)),
             too_many: over_budget(&memory, stats.memory_budget),
             mean_snapshot: snapshots / shards,
         }

@@ -12,7 +12,7 @@ use crate::shards::splitting;
 
 /// Returns whether the outdated local replica of `shard` should be kept. Given a `report` from the
 /// leader, broken replicas on reachable nodes also count as missing.
-pub(super) fn is_needed(
+pub(super) fn should_keep_outdated_replica(
     service: &ReplicaService,
     shard: ShardId,
     report: Option<&LeaderReport>,
@@ -29,13 +29,13 @@ pub(super) fn is_needed(
         // directory.
         return true;
     }
-    let covered = splitting::shards_held_by(service, shard);
+    let covered = splitting::shards_stored_in_replica(service, shard);
     let groups: Vec<&Replicas> = covered.filter_map(|it| topology.replicas(it)).collect();
     // If the outdated replica missed a split, its keys would conflict with a current replica of the
     // new shard on this node.
     let is_in_the_way =
         groups.iter().any(|group| group.replica_nodes().any(|it| it == service.knowledge.id()));
-    if is_in_the_way || topology.forced_drains().contains(&service.knowledge.id()) {
+    if is_in_the_way || topology.force_draining_nodes().contains(&service.knowledge.id()) {
         return false;
     }
     let known = service.knowledge.lock();

@@ -25,7 +25,7 @@ use crate::messages::{LeaderReport, PeerRequest, PeerResponse};
 use crate::shards::service::ReplicaService;
 use crate::shards::{outdated_copies, splitting};
 use crate::tasks::run_blocking;
-use crate::timeouts::PROMPT_TIMEOUT;
+use crate::timeouts::QUICK_REQUEST_TIMEOUT;
 
 /// Interval at which the local replicas are checked when the topology has not changed.
 const INTERVAL: Duration = Duration::from_secs(2);
@@ -106,7 +106,7 @@ impl ReplicaMaintainer {
             self.service.health.is_disk_full.store(false, Ordering::Relaxed);
         }
         for (shard, _) in topology.groups() {
-            let wanted = assigns_replica(topology, shard, self.service.knowledge.id());
+            let wanted = is_replica_assigned(topology, shard, self.service.knowledge.id());
             let served = self.service.context.shards.get(shard).group();
             let outcome = match (wanted, served) {
                 (true, None) => self.create_replica(shard).await,
@@ -138,7 +138,7 @@ impl ReplicaMaintainer {
             .service
             .knowledge
             .topology()
-            .is_some_and(|newest| assigns_replica(&newest, shard, self.service.knowledge.id()))
+            .is_some_and(|newest| is_replica_assigned(&newest, shard, self.service.knowledge.id()))
         {
             return Ok(());
         }
@@ -157,7 +157,7 @@ impl ReplicaMaintainer {
         self.sync().await?;
         // Update the identity file only after the sync. If it claimed replicas that are not on
         // disk, the next startup would conclude that the store was lost.
-        self.service.record_has_replicas()?;
+        self.service.mark_store_has_replicas()?;
         self.service.serve_group(&group);
         log_group!(INFO, shard, "replica created");
         Ok(())
@@ -165,7 +165,7 @@ impl ReplicaMaintainer {
 
     async fn drop_replica(&self, shard: ShardId) -> Result<(), NodeError> {
         let is_served = self.service.context.shards.get(shard).group().is_some();
-        if !is_served && outdated_copies::is_needed(&self.service, shard, None) {
+        if !is_served && outdated_copies::should_keep_outdated_replica(&self.service, shard, None) {
             let has_stopped = is_stopped(&self.service.node.group(shard)?);
             return if has_stopped { self.reopen(shard).await } else { Ok(()) };
         }
@@ -183,23 +183,22 @@ impl ReplicaMaintainer {
         let answer = self
             .service
             .peers
-            .send_request(leader, &PeerRequest::Members(shard.0), PROMPT_TIMEOUT)
+            .send_request(leader, &PeerRequest::Members(shard.0), QUICK_REQUEST_TIMEOUT)
             .await?;
         let PeerResponse::Members(led) = answer else { return Ok(()) };
         let LeaderReport { voters, learners, changing: false, .. } = &*led else {
             return Ok(());
         };
         let me = self.service.knowledge.id().0;
-        let named = self
-            .service
-            .knowledge
-            .topology()
-            .is_none_or(|newest| assigns_replica(&newest, shard, self.service.knowledge.id()));
+        let named =
+            self.service.knowledge.topology().is_none_or(|newest| {
+                is_replica_assigned(&newest, shard, self.service.knowledge.id())
+            });
         if named || voters.is_empty() || voters.contains(&me) || learners.contains(&me) {
             return Ok(());
         }
         self.service.context.shards.get(shard).set_group(None);
-        if outdated_copies::is_needed(&self.service, shard, Some(&led)) {
+        if outdated_copies::should_keep_outdated_replica(&self.service, shard, Some(&led)) {
             if is_served {
                 log_group!(
                     INFO,
@@ -264,11 +263,11 @@ impl ReplicaMaintainer {
     }
 }
 
-pub(super) fn assigns_replica(topology: &Topology, shard: ShardId, node: NodeId) -> bool {
+pub(super) fn is_replica_assigned(topology: &Topology, shard: ShardId, node: NodeId) -> bool {
     let group = topology.replicas(shard);
     group.is_some_and(|group| group.replica_nodes().any(|holder| holder == node))
 }
 
 fn is_stopped(group: &Group) -> bool {
-    group.leadership().borrow().role == Role::Stopped
+    group.watch_leadership().borrow().role == Role::Stopped
 }

@@ -15,10 +15,10 @@ use crate::files::identity_file::{IdentityFile, MembershipPhase, StoreContent};
 use crate::health::local::LocalHealth;
 use crate::knowledge::ClusterStateCache;
 use crate::leadership::takeover::LeaderWatcher;
-use crate::leadership::time_marks::TimeMarks;
+use crate::leadership::time_marks::ExpiryTimeMarks;
 use crate::lifetime::ShutdownState;
 use crate::meta_group::MetaGroup;
-use crate::own_heartbeats::Heartbeats;
+use crate::own_heartbeats::OutgoingHeartbeatState;
 use crate::peers::Peers;
 use crate::tasks::spawn;
 
@@ -31,10 +31,10 @@ pub(crate) struct ReplicaService {
     pub(super) knowledge: Arc<ClusterStateCache>,
     pub(super) peers: Arc<Peers>,
     pub(super) meta: Arc<MetaGroup>,
-    pub(super) heartbeats: Arc<Heartbeats>,
+    pub(super) heartbeats: Arc<OutgoingHeartbeatState>,
     pub(super) health: Arc<LocalHealth>,
     pub(super) corruption: Arc<CorruptionReports>,
-    pub(super) clocks: Arc<TimeMarks>,
+    pub(super) clocks: Arc<ExpiryTimeMarks>,
     /// Notified when a split has created a replica here.
     pub(super) split: Arc<Notify>,
     replica_changes: tokio::sync::Mutex<()>,
@@ -43,7 +43,7 @@ pub(crate) struct ReplicaService {
 impl ReplicaService {
     pub(crate) fn new(
         base: &BaseComponents,
-        clocks: &Arc<TimeMarks>,
+        clocks: &Arc<ExpiryTimeMarks>,
         split: &Arc<Notify>,
     ) -> ReplicaService {
         ReplicaService {
@@ -85,7 +85,7 @@ impl ReplicaService {
 
     /// Records in the identity file that the store contains replicas. Call this only once a replica
     /// is durable.
-    pub(crate) fn record_has_replicas(&self) -> Result<(), NodeError> {
+    pub(crate) fn mark_store_has_replicas(&self) -> Result<(), NodeError> {
         let mut identity_file = self.identity_file.lock();
         let MembershipPhase::Member { replicas: StoreContent::Nothing, cluster, node, shards } =
             identity_file.phase

@@ -23,12 +23,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_replication::{
-    EngineStore, Group, MemberRole, Node, NodeId, NodeStore, ProposalBasis, Role, Term, Timeout,
-    split,
+    EngineStore, Group, MemberRole, Node, NodeId, NodeStore, ProposalPrecondition, Role, Term,
+    Timeout, split,
 };
 use aryavarth_topology::reserved::change_stream_head_key;
 use aryavarth_topology::{
-    CHANGES, META_GROUP, ShardId, Sharding, Slot, Slots, log_group, slots_of,
+    CHANGES, META_GROUP, ShardId, Sharding, Slot, SlotOwners, log_group, slots_after_splits,
 };
 use tokio::sync::Notify;
 use tokio::time::Instant;
@@ -51,9 +51,9 @@ const CAMPAIGN_DELAY: Duration = Duration::from_millis(60);
 
 /// Keeps `slots` in sync with the store's replicas and with every split that it applies. `created`
 /// is notified when a split creates a replica.
-pub(crate) fn follow_splits(
+pub(crate) fn subscribe_to_splits(
     store: EngineStore,
-    slots: &Arc<Slots>,
+    slots: &Arc<SlotOwners>,
     sharding: Sharding,
     created: &Arc<Notify>,
 ) -> Result<EngineStore, NodeError> {
@@ -62,18 +62,18 @@ pub(crate) fn follow_splits(
         Sharding::Fixed(_) => store,
     };
     // Any shard that has a local replica must exist, so add it to the slot table.
-    slots.open(store.shards());
+    slots.add_shards(store.shards());
     Ok(store)
 }
 
 /// Returns the callback for applied splits, which updates the slot table immediately and wakes the
 /// task that opens new replicas once that task is running.
-fn listener(slots: &Arc<Slots>, created: &Arc<Notify>) -> split::SplitListener {
+fn listener(slots: &Arc<SlotOwners>, created: &Arc<Notify>) -> split::SplitListener {
     let slots = Arc::clone(slots);
     let created = Arc::clone(created);
     Arc::new(move |into: &BTreeSet<ShardId>| {
         if !planted::split_is_not_noticed() {
-            slots.open(into.iter().copied());
+            slots.add_shards(into.iter().copied());
         }
         // Notify even if the slot table already knew of the split, because there may be a new
         // replica to open.
@@ -82,14 +82,14 @@ fn listener(slots: &Arc<Slots>, created: &Arc<Notify>) -> split::SplitListener {
 }
 
 /// Determines which keys belong to a shard, given the shards that were split off it.
-fn extent(slots: &Arc<Slots>) -> split::ShardExtent {
+fn extent(slots: &Arc<SlotOwners>) -> split::ShardExtent {
     let slots = Arc::clone(slots);
     Arc::new(move |shard, split_off| {
         let slots = Arc::clone(&slots);
-        let own = slots_of(&slots, shard, split_off);
+        let own = slots_after_splits(&slots, shard, split_off);
         Arc::new(move |key| match &own {
             Some(own) if !reserved::is_reserved(key) => own.contains(&Slot::for_key(key).number()),
-            _ => reserved::group_of(&slots, key) == shard,
+            _ => reserved::group_for_key(&slots, key) == shard,
         })
     })
 }
@@ -119,13 +119,13 @@ impl Drop for ShardBlockGuard {
 }
 
 /// The background task that opens the Raft groups of shards created by splits.
-pub(crate) struct SplitAdopter {
+pub(crate) struct ChildShardOpener {
     service: Arc<ReplicaService>,
 }
 
-impl SplitAdopter {
-    pub(crate) fn new(service: &Arc<ReplicaService>) -> SplitAdopter {
-        SplitAdopter { service: Arc::clone(service) }
+impl ChildShardOpener {
+    pub(crate) fn new(service: &Arc<ReplicaService>) -> ChildShardOpener {
+        ChildShardOpener { service: Arc::clone(service) }
     }
 
     /// Opens each local replica that a split creates, until the node shuts down.
@@ -174,7 +174,7 @@ pub(crate) async fn split_group(
 ) -> Result<(), NodeError> {
     let shard = group.shard();
     let shards = Arc::clone(&service.context.shards);
-    let owns = shards.slots().map().and_then(|shards| shards.range_numbers(shard));
+    let owns = shards.slots().shard_map().and_then(|shards| shards.slot_range_ids(shard));
     if !owns.is_some_and(|mut numbers| numbers.any(|number| number == into)) || into == shard {
         // The shard has already been split.
         return Ok(());
@@ -189,8 +189,8 @@ pub(crate) async fn split_group(
         bars = Some((bar, closed));
     }
     let voters = voters(group);
-    let mut batch = split::split_write_batch(&service.context.store, shard, into, &voters)?;
-    if let Some(mark) = service.clocks.mark(shard)? {
+    let mut batch = split::build_split_batch(&service.context.store, shard, into, &voters)?;
+    if let Some(mark) = service.clocks.read_time_mark(shard)? {
         batch.set(reserved::clock_key(into), mark.0.to_le_bytes());
     }
     let records_changes = service.context.host.policy().records_changes;
@@ -198,7 +198,7 @@ pub(crate) async fn split_group(
         // Start the new shard's change stream by writing an empty head record.
         batch.in_keyspace(CHANGES.number).set(change_stream_head_key(into), "");
     }
-    let proposed = group.propose(Arc::new(batch), ProposalBasis::Term(term)).await;
+    let proposed = group.propose(Arc::new(batch), ProposalPrecondition::Term(term)).await;
     service.context.host.renew(shard);
     let outcome = match proposed {
         Ok(_) => Ok(()),
@@ -235,7 +235,7 @@ async fn await_commits(service: &ReplicaService, shard: ShardId) -> Result<(), N
 
 /// Waits until the split is applied here, or until this node no longer leads in `term`.
 async fn await_split(service: &ReplicaService, group: &Group, into: ShardId, term: Term) {
-    let mut leadership = group.leadership();
+    let mut leadership = group.watch_leadership();
     let leads =
         |now: &aryavarth_replication::Leadership| now.role == Role::Leader && now.term == term;
     while leads(&leadership.borrow_and_update())
@@ -247,7 +247,7 @@ async fn await_split(service: &ReplicaService, group: &Group, into: ShardId, ter
 }
 
 fn is_open(service: &ReplicaService, shard: ShardId) -> bool {
-    service.context.shards.slots().is_open(shard)
+    service.context.shards.slots().has_shard(shard)
 }
 
 /// Campaigns for leadership of a newly split shard, which this node is the first to know about.
@@ -258,7 +258,7 @@ async fn campaign_for_new_shard(node: Arc<Node>, shard: ShardId) {
         // that may still be in flight.
         tokio::time::sleep(CAMPAIGN_DELAY * (1 << attempt)).await;
         let Ok(group) = node.group(shard) else { continue };
-        let is_led = group.leadership().borrow().leader.is_some();
+        let is_led = group.watch_leadership().borrow().leader.is_some();
         if is_led || group.campaign().is_err() {
             return;
         }
@@ -269,12 +269,13 @@ async fn campaign_for_new_shard(node: Arc<Node>, shard: ShardId) {
 /// not applied the split yet.
 pub(crate) fn is_held_by_parent_replica(service: &ReplicaService, shard: ShardId) -> bool {
     let mut replicas = service.node.groups().into_iter().map(|group| group.shard());
-    replicas.any(|here| here != shard && shards_held_by(service, here).any(|it| it == shard))
+    replicas
+        .any(|here| here != shard && shards_stored_in_replica(service, here).any(|it| it == shard))
 }
 
 /// Returns the shards whose keys are stored in the local replica of shard `here`. These are `here`
 /// itself and any shard that may still be split off from it.
-pub(super) fn shards_held_by(
+pub(super) fn shards_stored_in_replica(
     service: &ReplicaService,
     here: ShardId,
 ) -> impl Iterator<Item = ShardId> {
@@ -284,7 +285,7 @@ pub(super) fn shards_held_by(
         own.add_shard(here);
         // Consult the store, which may already have applied splits whose replicas are not open yet.
         service.data.known_splits(here).into_iter().for_each(|other| _ = own.add_shard(other));
-        own.range_numbers(here)
+        own.slot_range_ids(here)
     });
     numbers.into_iter().flatten()
 }

@@ -15,7 +15,7 @@ use crate::health::local::LocalHealth;
 use crate::knowledge::ClusterStateCache;
 use crate::lifetime::ShutdownState;
 use crate::shards::follower_reads::FollowerReads;
-use crate::shards::replicas::assigns_replica;
+use crate::shards::replicas::is_replica_assigned;
 use crate::tasks::spawn;
 
 /// Base interval between checks of whether the replicas have caught up.
@@ -61,7 +61,7 @@ impl StartupCatchUp {
                 // catch up.
                 let is_new = |shard| topology.replicas(shard).is_none();
                 behind.retain(|it| {
-                    is_new(*it) || assigns_replica(&topology, *it, self.knowledge.id())
+                    is_new(*it) || is_replica_assigned(&topology, *it, self.knowledge.id())
                 });
             }
             // Check all replicas concurrently, because each check takes several round trips.

@@ -9,7 +9,7 @@ use aryavarth_replication::Timeout;
 use aryavarth_topology::{ClusterVersion, NodeId, Topology};
 use tokio::time::Instant;
 
-use super::{participants, progress};
+use super::{participants, upgrade_status};
 use crate::context::NodeContext;
 use crate::error::NodeError;
 use crate::knowledge::ClusterStateCache;
@@ -156,7 +156,7 @@ impl UpgradeFinalizer {
     fn upgrade(&self) -> Option<UpgradeStatus> {
         let known = self.knowledge.lock();
         let now = Instant::now();
-        progress(known.topology.as_ref()?, |node| {
+        upgrade_status(known.topology.as_ref()?, |node| {
             known.last_seen.recent_heartbeat(node, now, known.timing.scale(FAILURE_TIMEOUT))
         })
     }

@@ -25,7 +25,7 @@ use crate::status::UpgradeStatus;
 
 /// Returns the progress of the current upgrade, or `None` if no node offers the next version.
 /// `heartbeat` supplies the latest heartbeat of each reachable node.
-pub(crate) fn progress<'h>(
+pub(crate) fn upgrade_status<'h>(
     topology: &Topology,
     heartbeat: impl Fn(NodeId) -> Option<&'h Heartbeat>,
 ) -> Option<UpgradeStatus> {
@@ -52,7 +52,7 @@ pub(crate) fn progress<'h>(
 /// Returns the nodes that must run the new release. A lost node is included while it still has
 /// replicas, because it may come back.
 fn participants(topology: &Topology) -> impl Iterator<Item = NodeId> {
-    let has_replicas = |node| topology.groups_of(node).next().is_some();
+    let has_replicas = |node| topology.groups_on_node(node).next().is_some();
     let nodes =
         topology.nodes().filter(move |it| it.state != NodeState::Gone || has_replicas(it.id));
     nodes.map(|node| node.id)

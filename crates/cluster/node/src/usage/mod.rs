@@ -130,7 +130,7 @@ impl UsageMeter {
             let term = shards.get(shard).lease()?.term.0;
             self.terms.insert(shard, term);
             let counts =
-                map.range_numbers(shard)?.map(|range| shards.take_command_count(range) as f64);
+                map.slot_range_ids(shard)?.map(|range| shards.take_command_count(range) as f64);
             let (total, peak) = counts.fold((0.0, 0.0), |(sum, peak), it| (sum + it, it.max(peak)));
             // Report no load in the first interval of a term, because a new leader has seen only
             // some of the commands.
@@ -142,7 +142,7 @@ impl UsageMeter {
             Some((
                 shard,
                 Usage {
-                    width: map.range_count(shard),
+                    width: map.slot_range_count(shard),
                     bytes: self.sizes.shard_size(map, shard),
                     load,
                 },

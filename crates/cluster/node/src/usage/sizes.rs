@@ -47,7 +47,7 @@ impl SizeEstimates {
         is_cancelled: &dyn Fn() -> bool,
     ) -> Result<SizeEstimates> {
         let mut estimates = vec![Estimate::default(); usize::from(map.max_shards().get()) + 1];
-        let mut keyspaces = store.estimated_keyspaces();
+        let mut keyspaces = store.keyspaces_with_estimated_len();
         keyspaces.retain(|it| it.len > 0 && it.name != CHANGES.name);
         let records: u64 = keyspaces.iter().map(|it| it.len).sum();
         let wanted =
@@ -70,12 +70,12 @@ impl SizeEstimates {
             }
             let scale = (info.len as f64 / sample.visited as f64).max(1.0);
             for (slot, bytes) in sample.records {
-                let estimate = &mut estimates[usize::from(map.max_shards().range_of(slot).0)];
+                let estimate = &mut estimates[usize::from(map.max_shards().range_for_slot(slot).0)];
                 estimate.bytes += bytes as f64 * scale;
                 estimate.variance += (bytes as f64).powi(2) * scale * (scale - 1.0);
             }
         }
-        let ranges = held.iter().filter_map(|shard| map.range_numbers(*shard)).flatten();
+        let ranges = held.iter().filter_map(|shard| map.slot_range_ids(*shard)).flatten();
         let ranges: BTreeMap<_, _> = ranges.map(|it| (it, estimates[usize::from(it.0)])).collect();
         let variance: f64 = ranges.values().map(|it| it.variance).sum();
         Ok(SizeEstimates { mean_variance: variance / ranges.len().max(1) as f64, ranges })
@@ -87,7 +87,7 @@ impl SizeEstimates {
         let mut total = 0.0;
         let mut peak = 0.0;
         let mut variance = 0.0;
-        for range in map.range_numbers(shard)? {
+        for range in map.slot_range_ids(shard)? {
             let estimate = self.ranges.get(&range)?;
             total += estimate.bytes;
             peak = estimate.bytes.max(peak);
@@ -95,7 +95,7 @@ impl SizeEstimates {
         }
         // Assume at least the mean variance, because the sample may have missed large records like
         // those found in other shards.
-        let variance = (self.mean_variance * f64::from(map.range_count(shard))).max(variance);
+        let variance = (self.mean_variance * f64::from(map.slot_range_count(shard))).max(variance);
         let error = DEVIATIONS * variance.sqrt();
         Some(Measurement { total: total as u64, peak: peak as u64, error: error as u64 })
     }

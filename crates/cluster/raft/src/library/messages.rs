@@ -7,7 +7,10 @@ use raft_rs::eraftpb::Message;
 use raft_rs::eraftpb::MessageType::{self, *};
 use raft_rs::{CAMPAIGN_TRANSFER, Progress, ProgressState, SnapshotStatus};
 
-use super::numbers::{self, index_of, term_of, to_id, to_index, to_term};
+use super::numbers::{
+    self, entry_id_from_raft_rs, from_raft_rs_index, from_raft_rs_term, raft_rs_entry_index,
+    raft_rs_entry_term,
+};
 use super::{RaftRsAdapter, storage};
 use crate::protocol::{ElectionKind, RequestBody, RequestSummary, RequestTicket, Response};
 
@@ -23,7 +26,7 @@ pub(crate) enum ReplicationMode {
 }
 
 fn message(msg_type: MessageType, from: NodeId, term: Term) -> Message {
-    Message { msg_type, from: from.0, term: numbers::term(term), ..Message::default() }
+    Message { msg_type, from: from.0, term: numbers::to_raft_rs_term(term), ..Message::default() }
 }
 
 impl RaftRsAdapter {
@@ -55,23 +58,28 @@ impl RaftRsAdapter {
             }
         };
         let mut request = message(kind, from, term);
-        (request.log_term, request.index) = (term_of(position), index_of(position));
-        (request.commit_term, request.commit) = (term_of(committed), index_of(committed));
+        (request.log_term, request.index) =
+            (raft_rs_entry_term(position), raft_rs_entry_index(position));
+        (request.commit_term, request.commit) =
+            (raft_rs_entry_term(committed), raft_rs_entry_index(committed));
         if let RequestBody::Append { entries, .. } = body {
-            request.entries = entries.iter().map(|entry| storage::entry(Some(entry.id))).collect();
+            request.entries =
+                entries.iter().map(|entry| storage::raft_rs_entry(Some(entry.id))).collect();
         }
         let sender_term = request.term - u64::from(kind == MsgRequestPreVote);
         self.step(request);
         let is_outdated = self.raw.raft.term > sender_term;
         match self.raw.raft.msgs.pop() {
-            Some(reply) if !reply.reject && reply.term == numbers::term(term) => Response::Accepted,
+            Some(reply) if !reply.reject && reply.term == numbers::to_raft_rs_term(term) => {
+                Response::Accepted
+            }
             _ if is_outdated => Response::Outdated(self.vote().term),
-            Some(reply) if kind == MsgAppend => {
-                Response::Mismatch { retry_after: to_id(reply.log_term, reply.reject_hint) }
-            }
-            Some(reply) => {
-                Response::VoteDenied { committed: to_id(reply.commit_term, reply.commit) }
-            }
+            Some(reply) if kind == MsgAppend => Response::Mismatch {
+                retry_after: entry_id_from_raft_rs(reply.log_term, reply.reject_hint),
+            },
+            Some(reply) => Response::VoteDenied {
+                committed: entry_id_from_raft_rs(reply.commit_term, reply.commit),
+            },
             None => Response::Refused,
         }
     }
@@ -94,19 +102,21 @@ impl RaftRsAdapter {
                 // A pre-vote asks about the next term, but its rejection must carry the candidate's
                 // current term.
                 reply.term -= u64::from(ballot == ElectionKind::PreVote);
-                (reply.commit_term, reply.commit) = (term_of(committed), index_of(committed));
+                (reply.commit_term, reply.commit) =
+                    (raft_rs_entry_term(committed), raft_rs_entry_index(committed));
                 reply.reject = true;
             }
             (RequestSummary::Append { last, .. }, Response::Accepted) => {
-                reply.index = index_of(last)
+                reply.index = raft_rs_entry_index(last)
             }
             (RequestSummary::Append { previous, .. }, Response::Mismatch { retry_after }) => {
-                (reply.log_term, reply.reject_hint) = (term_of(retry_after), index_of(retry_after));
-                (reply.index, reply.reject) = (index_of(previous), true);
+                (reply.log_term, reply.reject_hint) =
+                    (raft_rs_entry_term(retry_after), raft_rs_entry_index(retry_after));
+                (reply.index, reply.reject) = (raft_rs_entry_index(previous), true);
             }
             (RequestSummary::Snapshot, Response::Installed(base)) => {
                 self.raw.report_snapshot(ticket.to.0, SnapshotStatus::Finish);
-                reply.index = index_of(Some(base));
+                reply.index = raft_rs_entry_index(Some(base));
             }
             _ => return,
         }
@@ -124,9 +134,9 @@ impl RaftRsAdapter {
         let mut requests = Vec::new();
         while let Some(sent) = self.raw.raft.msgs.pop() {
             let to = NodeId(sent.to);
-            let term = to_term(sent.term);
-            let last = to_id(sent.log_term, sent.index);
-            let committed = to_id(sent.commit_term, sent.commit);
+            let term = from_raft_rs_term(sent.term);
+            let last = entry_id_from_raft_rs(sent.log_term, sent.index);
+            let committed = entry_id_from_raft_rs(sent.commit_term, sent.commit);
             let vote = |ballot| RequestBody::Vote { ballot, last, committed };
             let body = match sent.msg_type {
                 MsgRequestPreVote => vote(ElectionKind::PreVote),
@@ -159,7 +169,7 @@ impl RaftRsAdapter {
     /// response.
     pub fn replication_mode(&self, follower: NodeId) -> Option<ReplicationMode> {
         let progress = self.raw.raft.prs().get(follower.0)?;
-        let next = to_index(progress.next_idx)?;
+        let next = from_raft_rs_index(progress.next_idx)?;
         match progress.state {
             ProgressState::Snapshot => Some(ReplicationMode::Snapshot),
             // If the next entry has been purged, raft-rs will notice on the next heartbeat
@@ -178,7 +188,7 @@ impl RaftRsAdapter {
         self.raw.mut_store().fetched = None;
         let sent = self.raw.raft.msgs.pop().expect("the follower has a flow");
         assert_eq!((sent.msg_type, sent.entries.len()), (MsgAppend, count));
-        to_id(sent.log_term, sent.index)
+        entry_id_from_raft_rs(sent.log_term, sent.index)
     }
 
     /// Reports that a follower did not acknowledge entries or a snapshot. raft-rs probes it again
@@ -197,7 +207,8 @@ impl RaftRsAdapter {
 
     /// Resets the replication progress that raft-rs has recorded for a follower.
     pub fn reset_progress(&mut self, follower: NodeId) {
-        let unknown = Progress::new(index_of(self.log().last()) + 1, self.raw.raft.max_inflight);
+        let unknown =
+            Progress::new(raft_rs_entry_index(self.log().last()) + 1, self.raw.raft.max_inflight);
         if let Some(progress) = self.progress_mut(follower) {
             *progress = unknown;
         }

@@ -28,7 +28,7 @@ use raft_rs::{Config, INVALID_ID, NO_LIMIT, RawNode, StateRole};
 
 pub(crate) use self::messages::ReplicationMode;
 pub(crate) use self::numbers::MAX_TERM_OR_INDEX;
-use self::numbers::{index_of, to_id, to_term};
+use self::numbers::{entry_id_from_raft_rs, from_raft_rs_term, raft_rs_entry_index};
 use self::storage::Storage;
 use crate::Error;
 use crate::log::Log;
@@ -57,8 +57,8 @@ impl RaftRsAdapter {
             }
             _ => INVALID_ID,
         };
-        let term = numbers::term(vote.term);
-        let commit = index_of(log.committed());
+        let term = numbers::to_raft_rs_term(vote.term);
+        let commit = raft_rs_entry_index(log.committed());
         let initial = HardState { term, vote: voted_for, commit, ..HardState::default() };
         let config = Config {
             applied: commit,
@@ -106,7 +106,7 @@ impl RaftRsAdapter {
             (INVALID_ID, candidate) => VoteChoice::Candidate(NodeId(candidate)),
             (leader, _) => VoteChoice::Leader(NodeId(leader)),
         };
-        Vote { term: to_term(self.raw.raft.term), choice }
+        Vote { term: from_raft_rs_term(self.raw.raft.term), choice }
     }
 
     pub fn committed(&self) -> Option<EntryId> {
@@ -121,7 +121,10 @@ impl RaftRsAdapter {
     /// Advances the commit position to an entry that is known to be committed, provided that the
     /// log contains it.
     pub fn advance_commit(&mut self, id: Option<EntryId>) {
-        self.raw.raft.raft_log.maybe_commit(index_of(id), numbers::term_of(id));
+        self.raw
+            .raft
+            .raft_log
+            .maybe_commit(raft_rs_entry_index(id), numbers::raft_rs_entry_term(id));
     }
 
     /// Starts an election. This node must be a voter, and all of its entries must be durable.
@@ -145,11 +148,11 @@ impl RaftRsAdapter {
 
     /// Becomes a follower without a leader, in the current term or a later one.
     pub fn step_down(&mut self, term: Term) {
-        self.raw.raft.become_follower(numbers::term(term), INVALID_ID);
+        self.raw.raft.become_follower(numbers::to_raft_rs_term(term), INVALID_ID);
     }
 
     /// Asks a fully caught-up follower to take over leadership, even if it has been asked before.
-    pub fn transfer(&mut self, to: NodeId) {
+    pub fn transfer_leadership(&mut self, to: NodeId) {
         self.raw.raft.abort_leader_transfer();
         self.raw.transfer_leader(to.0);
     }
@@ -158,7 +161,7 @@ impl RaftRsAdapter {
         self.raw.propose(Vec::new(), Vec::new()).map_err(|_| Error::NotLeader)
     }
 
-    pub fn propose_members(&mut self, members: &Membership) -> Result<(), Error> {
+    pub fn propose_membership(&mut self, members: &Membership) -> Result<(), Error> {
         if self.raw.raft.has_pending_conf() && !planted!(ChangesOverlap) {
             return Err(Error::Change("the previous change is not committed yet"));
         }
@@ -193,12 +196,15 @@ impl RaftRsAdapter {
 
     /// Drains the pending output of raft-rs and returns the id of the first new entry, if any. The
     /// caller must then add the new entries to the log and call
-    /// [`await_sync`](RaftRsAdapter::await_sync).
+    /// [`register_pending_sync`](RaftRsAdapter::register_pending_sync).
     pub fn take_new_entries(&mut self) -> Option<(EntryId, ReadyNumber)> {
         while self.raw.has_ready() {
             let ready = self.raw.ready();
             let number = ready.number();
-            let first = ready.entries().first().and_then(|first| to_id(first.term, first.index));
+            let first = ready
+                .entries()
+                .first()
+                .and_then(|first| entry_id_from_raft_rs(first.term, first.index));
             self.raw.advance_append_async(ready);
             match first {
                 Some(first) => return Some((first, ReadyNumber(number))),
@@ -213,7 +219,7 @@ impl RaftRsAdapter {
         None
     }
 
-    pub fn await_sync(&mut self, ready: ReadyNumber, write: WriteCount) {
+    pub fn register_pending_sync(&mut self, ready: ReadyNumber, write: WriteCount) {
         self.unsynced.push_back((ready, write));
     }
 

@@ -7,26 +7,26 @@ use aryavarth::{EntryId, EntryIndex, Term};
 /// that additions cannot overflow.
 pub(crate) const MAX_TERM_OR_INDEX: u64 = 1 << 62;
 
-pub(super) fn term(term: Term) -> u64 {
+pub(super) fn to_raft_rs_term(term: Term) -> u64 {
     term.0 + 1
 }
 
-pub(super) fn to_term(term: u64) -> Term {
+pub(super) fn from_raft_rs_term(term: u64) -> Term {
     Term(term - 1)
 }
 
-pub(super) fn index_of(id: Option<EntryId>) -> u64 {
+pub(super) fn raft_rs_entry_index(id: Option<EntryId>) -> u64 {
     id.map_or(0, |id| id.index.0 + 1)
 }
 
-pub(super) fn term_of(id: Option<EntryId>) -> u64 {
-    id.map_or(0, |id| term(id.term))
+pub(super) fn raft_rs_entry_term(id: Option<EntryId>) -> u64 {
+    id.map_or(0, |id| to_raft_rs_term(id.term))
 }
 
-pub(super) fn to_index(index: u64) -> Option<EntryIndex> {
+pub(super) fn from_raft_rs_index(index: u64) -> Option<EntryIndex> {
     index.checked_sub(1).map(EntryIndex)
 }
 
-pub(super) fn to_id(term: u64, index: u64) -> Option<EntryId> {
+pub(super) fn entry_id_from_raft_rs(term: u64, index: u64) -> Option<EntryId> {
     Some(EntryId::new(term.checked_sub(1)?, index.checked_sub(1)?))
 }

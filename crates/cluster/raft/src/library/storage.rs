@@ -6,7 +6,7 @@ use raft_rs::eraftpb::{Entry, HardState, Snapshot};
 use raft_rs::{GetEntriesContext, RaftState, Result, StorageError};
 
 use super::members;
-use super::numbers::{index_of, term_of, to_index};
+use super::numbers::{from_raft_rs_index, raft_rs_entry_index, raft_rs_entry_term};
 use crate::log::Log;
 
 /// Maximum number of committed entries returned to raft-rs in one call.
@@ -22,12 +22,12 @@ pub(super) struct Storage {
 
 impl Storage {
     pub fn id_at(&self, index: u64) -> Option<EntryId> {
-        self.log.id_at(to_index(index)?)
+        self.log.id_at(from_raft_rs_index(index)?)
     }
 }
 
-pub(super) fn entry(id: Option<EntryId>) -> Entry {
-    Entry { term: term_of(id), index: index_of(id), ..Entry::default() }
+pub(super) fn raft_rs_entry(id: Option<EntryId>) -> Entry {
+    Entry { term: raft_rs_entry_term(id), index: raft_rs_entry_index(id), ..Entry::default() }
 }
 
 impl raft_rs::Storage for Storage {
@@ -46,30 +46,30 @@ impl raft_rs::Storage for Storage {
             true => self.fetched.ok_or(StorageError::LogTemporarilyUnavailable)?,
             false => MAX_COMMITTED_PER_CALL,
         };
-        Ok((low..high.min(low + count)).map(|index| entry(self.id_at(index))).collect())
+        Ok((low..high.min(low + count)).map(|index| raft_rs_entry(self.id_at(index))).collect())
     }
 
     fn term(&self, index: u64) -> Result<u64> {
         match self.id_at(index) {
             None if index > 0 => Err(StorageError::Unavailable.into()),
-            id => Ok(term_of(id)),
+            id => Ok(raft_rs_entry_term(id)),
         }
     }
 
     fn first_index(&self) -> Result<u64> {
-        Ok(index_of(self.log.last_purged()) + 1)
+        Ok(raft_rs_entry_index(self.log.last_purged()) + 1)
     }
 
     fn last_index(&self) -> Result<u64> {
-        Ok(index_of(self.log.last()))
+        Ok(raft_rs_entry_index(self.log.last()))
     }
 
     /// Describes the oldest snapshot that would suffice. The caller actually sends its applied
     /// state, which is at least as recent.
     fn snapshot(&self, _at_least: u64, _to: u64) -> Result<Snapshot> {
         let mut snapshot = Snapshot::default();
-        snapshot.mut_metadata().index = index_of(self.log.last_purged());
-        snapshot.mut_metadata().term = term_of(self.log.last_purged());
+        snapshot.mut_metadata().index = raft_rs_entry_index(self.log.last_purged());
+        snapshot.mut_metadata().term = raft_rs_entry_term(self.log.last_purged());
         Ok(snapshot)
     }
 }

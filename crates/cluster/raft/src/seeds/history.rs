@@ -14,7 +14,7 @@ use std::time::Duration;
 use aryavarth::{EntryId, Term};
 use aryavarth_topology::NodeId;
 
-use super::node::{Entry, Node, Raft, id, node_position};
+use super::node::{Entry, Node, Raft, node_id_at, node_position};
 use crate::log::index_after;
 use crate::protocol::RequestSummary;
 use crate::{ElectionKind, Membership, Payload, RequestTicket, Vote, VoteChoice};
@@ -64,7 +64,7 @@ impl History {
 
     fn commit_first(&mut self, nodes: &[Node], leader: usize, entry: &Entry) -> CheckResult {
         let has_it = |node: &usize| nodes[*node].durable.contains_entry(entry.id);
-        let holders: BTreeSet<_> = (0..nodes.len()).filter(has_it).map(id).collect();
+        let holders: BTreeSet<_> = (0..nodes.len()).filter(has_it).map(node_id_at).collect();
         let is_majority =
             |set: &BTreeSet<NodeId>| 2 * set.intersection(&holders).count() > set.len();
         let mut used = std::iter::once(&self.members_before_step).chain(self.configs.last());
@@ -86,7 +86,7 @@ impl History {
     }
 
     /// Checks that `node` can remove its entries after `last` without losing a committed entry.
-    pub fn check_removal(&self, node: &Node, last: Option<EntryId>) -> CheckResult {
+    pub fn check_truncation(&self, node: &Node, last: Option<EntryId>) -> CheckResult {
         let is_committed = |entry: &&Entry| {
             let known = self.committed.get(entry.id.index.0 as usize);
             known.is_some_and(|(known, term)| known == *entry && *term <= node.cached.vote.term)
@@ -100,7 +100,7 @@ impl History {
     }
 
     /// Checks that the previous configuration is committed before `leader` appends a new one.
-    pub fn check_change(&self, leader: &Node) -> CheckResult {
+    pub fn check_membership_change(&self, leader: &Node) -> CheckResult {
         let is_config = |entry: &&Entry| matches!(entry.payload, Payload::Members(_));
         match leader.cached.log.iter().rfind(is_config) {
             Some(last) if last.id.index.0 >= self.committed.len() as u64 => {
@@ -111,8 +111,8 @@ impl History {
     }
 
     /// Checks that a node's active configuration is at most one change behind its log.
-    pub fn check_lag(&self, node: &Node) -> CheckResult {
-        match node.raft.as_ref().and_then(|raft| raft.log().proven_committed()) {
+    pub fn check_config_lag(&self, node: &Node) -> CheckResult {
+        match node.raft.as_ref().and_then(|raft| raft.log().implicitly_committed_config()) {
             Some(entry) => Err(format!("a node is two configurations behind, from {entry}")),
             None => Ok(()),
         }
@@ -128,13 +128,18 @@ impl History {
         }
     }
 
-    pub fn record_promise(&mut self, node: NodeId, (leader, lease): (NodeId, Duration), now: u64) {
+    pub fn record_lease_grant(
+        &mut self,
+        node: NodeId,
+        (leader, lease): (NodeId, Duration),
+        now: u64,
+    ) {
         self.promises.insert(node, (leader, now + lease.as_millis() as u64 * 9 / 10));
     }
 
     /// Checks that an accepted request does not violate a lease granted earlier. An accepted
     /// heartbeat is recorded as a new grant.
-    pub fn check_promise(
+    pub fn check_lease_is_honored(
         &mut self,
         ticket: RequestTicket,
         (sender, lease): (NodeId, Duration),
@@ -143,7 +148,7 @@ impl History {
         let is_bound = self.promises.get(&ticket.to).is_some_and(|it| it.0 != sender && now < it.1);
         match ticket.subject {
             RequestSummary::Heartbeat { .. } => {
-                self.record_promise(ticket.to, (sender, lease), now)
+                self.record_lease_grant(ticket.to, (sender, lease), now)
             }
             RequestSummary::Vote(ElectionKind::PreVote) if is_bound => {
                 return Err(format!("node {} breaks its promise", ticket.to));
@@ -163,7 +168,7 @@ impl History {
 }
 
 /// Checks that a majority would still use the configuration of `leader` after a power failure.
-pub fn check_commit_is_saved(nodes: &[Node], leader: &Raft) -> CheckResult {
+pub fn check_commit_is_durable(nodes: &[Node], leader: &Raft) -> CheckResult {
     // Skip the initial configuration, which needs no commit, and configurations from a snapshot,
     // whose entry is unknown.
     let config = leader

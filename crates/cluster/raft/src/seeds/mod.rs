@@ -20,7 +20,7 @@ use std::panic::catch_unwind;
 use world::RaftSimulation;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum InjectedBug {
+pub(crate) enum PlantedBug {
     AckBeforeSync,
     VoteBeforeSync,
     CampaignBeforeSync,
@@ -52,41 +52,41 @@ pub(crate) enum InjectedBug {
 
 /// Every planted bug, paired with a seed that is known to detect it. If a change to the Raft core
 /// invalidates a seed, the test prints a new one.
-const BUGS: [(InjectedBug, u64); 27] = [
-    (InjectedBug::AckBeforeSync, 0),
-    (InjectedBug::VoteBeforeSync, 0),
-    (InjectedBug::CampaignBeforeSync, 21),
-    (InjectedBug::VoteForgotten, 0),
-    (InjectedBug::OldAnswerCounted, 15),
-    (InjectedBug::UnsyncedEntriesCounted, 0),
-    (InjectedBug::UnstoredEntriesAccepted, 0),
-    (InjectedBug::ReadBeforeReady, 1),
-    (InjectedBug::ReadNotConfirmed, 182),
-    (InjectedBug::FollowerAppliesFirst, 0),
-    (InjectedBug::LeaseTooLong, 0),
-    (InjectedBug::LeaseFromAnswer, 118),
-    (InjectedBug::LeaseKeptInTransfer, 40),
-    (InjectedBug::PromiseBroken, 5),
-    (InjectedBug::PromiseForgotten, 0),
-    (InjectedBug::PromiseEndsWithTerm, 663),
-    (InjectedBug::PromiseTooShort, 61),
-    (InjectedBug::RenewalForgotten, 1),
-    (InjectedBug::IdleLeaseOfMinority, 1),
-    (InjectedBug::JointSkipped, 0),
-    (InjectedBug::ChangesOverlap, 0),
-    (InjectedBug::ConfigurationsLag, 214),
-    (InjectedBug::CommitForgotten, 0),
-    (InjectedBug::VotersLeaveEarly, 0),
-    (InjectedBug::SnapshotDropsEntries, 22),
-    (InjectedBug::SlowLeaderStays, 10),
-    (InjectedBug::StuckLeaderStays, 29),
+const BUGS: [(PlantedBug, u64); 27] = [
+    (PlantedBug::AckBeforeSync, 0),
+    (PlantedBug::VoteBeforeSync, 0),
+    (PlantedBug::CampaignBeforeSync, 21),
+    (PlantedBug::VoteForgotten, 0),
+    (PlantedBug::OldAnswerCounted, 15),
+    (PlantedBug::UnsyncedEntriesCounted, 0),
+    (PlantedBug::UnstoredEntriesAccepted, 0),
+    (PlantedBug::ReadBeforeReady, 1),
+    (PlantedBug::ReadNotConfirmed, 182),
+    (PlantedBug::FollowerAppliesFirst, 0),
+    (PlantedBug::LeaseTooLong, 0),
+    (PlantedBug::LeaseFromAnswer, 118),
+    (PlantedBug::LeaseKeptInTransfer, 40),
+    (PlantedBug::PromiseBroken, 5),
+    (PlantedBug::PromiseForgotten, 0),
+    (PlantedBug::PromiseEndsWithTerm, 663),
+    (PlantedBug::PromiseTooShort, 61),
+    (PlantedBug::RenewalForgotten, 1),
+    (PlantedBug::IdleLeaseOfMinority, 1),
+    (PlantedBug::JointSkipped, 0),
+    (PlantedBug::ChangesOverlap, 0),
+    (PlantedBug::ConfigurationsLag, 214),
+    (PlantedBug::CommitForgotten, 0),
+    (PlantedBug::VotersLeaveEarly, 0),
+    (PlantedBug::SnapshotDropsEntries, 22),
+    (PlantedBug::SlowLeaderStays, 10),
+    (PlantedBug::StuckLeaderStays, 29),
 ];
 
 /// The number of seeds that `.ci/run` tries. Every planted bug must be detected within this many.
 const CI_SEED_COUNT: u64 = 10_000;
 
 thread_local! {
-    pub(crate) static PLANTED: Cell<Option<InjectedBug>> = const { Cell::new(None) };
+    pub(crate) static PLANTED: Cell<Option<PlantedBug>> = const { Cell::new(None) };
 }
 
 fn run(seed: u64) -> Result<[usize; 4], String> {
@@ -112,7 +112,7 @@ fn no_seed_breaks_a_guarantee() {
 
 #[test]
 fn a_seed_finds_each_planted_bug() {
-    let is_missed = |(bug, known): &(InjectedBug, u64)| {
+    let is_missed = |(bug, known): &(PlantedBug, u64)| {
         PLANTED.set(Some(*bug));
         let failure = |seed| Some((seed, run(seed).err()?));
         let found = [*known].into_iter().chain(0..CI_SEED_COUNT).find_map(failure);

@@ -11,13 +11,13 @@ use aryavarth_topology::NodeId;
 
 use crate::log::index_after;
 use crate::{
-    IdleMember, Log, Membership, Payload, PersistedState, Reply, RequestTicket, Time, Timeouts,
-    Vote, WriteCount,
+    DeferredReply, IdleMember, Log, Membership, Payload, PersistedState, RequestTicket, Time,
+    Timeouts, Vote, WriteCount,
 };
 
 pub const KEYS: usize = 4;
 
-pub fn id(node: usize) -> NodeId {
+pub fn node_id_at(node: usize) -> NodeId {
     NodeId(node as u64 + 1)
 }
 
@@ -133,7 +133,7 @@ pub struct Node {
     unsynced: VecDeque<Write>,
     pub applied: AppliedState,
     /// Replies that are waiting for a sync, each with the requesting node and its restart count.
-    pub held: Vec<(Reply, (usize, u64), RequestTicket)>,
+    pub held: Vec<(DeferredReply, (usize, u64), RequestTicket)>,
     pub is_receiving_snapshot: bool,
 }
 
@@ -155,7 +155,7 @@ impl Node {
         }
     }
 
-    pub fn clock(&self, milliseconds: u64) -> Time {
+    pub fn local_time(&self, milliseconds: u64) -> Time {
         Time(Duration::from_millis(milliseconds) * self.rate / 100)
     }
 
@@ -177,7 +177,8 @@ impl Node {
             applied: base.last,
         };
         self.applied = base.clone();
-        self.raft = Some(Raft::new(self.id, self.timeouts.clone(), stored, self.clock(now), seed));
+        self.raft =
+            Some(Raft::new(self.id, self.timeouts.clone(), stored, self.local_time(now), seed));
     }
 
     /// Simulates a power failure in which a random prefix of the unsynced writes survives.
@@ -202,7 +203,7 @@ impl Node {
     }
 
     /// Durably replaces the log with a snapshot.
-    pub fn install(&mut self, snapshot: AppliedState) {
+    pub fn install_snapshot(&mut self, snapshot: AppliedState) {
         self.unsynced.drain(..).for_each(|write| self.durable.write(&write));
         self.durable = Disk { base: snapshot.clone(), log: Vec::new(), ..self.durable };
         self.cached = self.durable.clone();
@@ -221,6 +222,6 @@ impl Node {
     pub fn has_lease(&self, now: u64) -> bool {
         let lease = self.raft.as_ref().filter(|raft| raft.is_ready()).and_then(Raft::lease_expiry);
         let lease = self.idle.as_ref().map_or(lease, IdleMember::lease_expiry);
-        lease.is_some_and(|until| self.clock(now) < until)
+        lease.is_some_and(|until| self.local_time(now) < until)
     }
 }

@@ -13,15 +13,15 @@ use aryavarth::{EntryId, EntryIndex};
 use aryavarth_testkit::linearizability::{self as check, Call};
 use aryavarth_topology::NodeId;
 
-use super::history::{CheckResult, History, check_commit_is_saved};
+use super::history::{CheckResult, History, check_commit_is_durable};
 use super::lasting::PersistentFault;
-use super::node::{AppliedState, Command, KEYS, Node, Raft, Write, id, node_position};
+use super::node::{AppliedState, Command, KEYS, Node, Raft, Write, node_id_at, node_position};
 use crate::log::index_after;
 use crate::protocol::RequestSummary;
 use crate::{
-    ElectionKind, LeaseRenewal, Membership, MembershipChange, OnTransferTimeout, OutgoingRequest,
-    Output, Payload, ReadIndex, ReplicationTask, Reply, Request, RequestTicket, Response, Role,
-    Time, Timeouts, VoteChoice, WriteCount,
+    DeferredReply, ElectionKind, LeaseRenewal, Membership, MembershipChange, OnTransferTimeout,
+    OutgoingRequest, Output, Payload, ReadIndex, ReplicationTask, Request, RequestTicket, Response,
+    Role, Time, Timeouts, VoteChoice, WriteCount,
 };
 
 const NODES: usize = 5;
@@ -118,7 +118,7 @@ impl RaftSimulation {
         let node = |node| {
             let lease = span(random.u64(shortest_lease..=100));
             let timeouts = Timeouts { lease, election: span(40)..span(100), turn };
-            Node::new(id(node), timeouts, random.u32(96..=105))
+            Node::new(node_id_at(node), timeouts, random.u32(96..=105))
         };
         RaftSimulation {
             nodes: (0..NODES).map(node).collect(),
@@ -144,7 +144,7 @@ impl RaftSimulation {
     /// installed snapshots.
     pub fn run(mut self) -> Result<[usize; 4], String> {
         let voters = [1, 3, 3, 5][self.random.usize(..4)];
-        let voters: Vec<_> = (0..voters).map(|node| (id(node), String::new())).collect();
+        let voters: Vec<_> = (0..voters).map(|node| (node_id_at(node), String::new())).collect();
         for node in 0..NODES {
             self.handle(Event::Start(node))?;
             self.after(1, Event::Tick(node));
@@ -246,7 +246,11 @@ impl RaftSimulation {
                     if reply.answer == Response::Accepted
                         && raft.is_some_and(|it| it.is_synced(reply.after))
                     {
-                        self.history.check_promise(ticket, (id(from.0), lease), self.now)?;
+                        self.history.check_lease_is_honored(
+                            ticket,
+                            (node_id_at(from.0), lease),
+                            self.now,
+                        )?;
                     }
                     self.reply(node, reply, from, ticket)?;
                 }
@@ -276,7 +280,7 @@ impl RaftSimulation {
 
     fn tick(&mut self, node: usize) -> CheckResult {
         let from = self.process(node);
-        let sent = self.nodes[node].clock(self.now);
+        let sent = self.nodes[node].local_time(self.now);
         if !self.nodes[node].idle.as_mut().is_some_and(|idle| idle.tick(sent)) {
             self.step(node, Raft::tick)?;
             self.nodes[node].idle =
@@ -286,8 +290,8 @@ impl RaftSimulation {
             return self.step(node, Raft::heartbeat).map(drop);
         };
         let lease = self.nodes[node].timeouts.lease;
-        let renewal = LeaseRenewal { leader: id(node), lease, last: idle.last_entry_id() };
-        for to in idle.contacts().iter().map(|contact| node_position(contact.node)) {
+        let renewal = LeaseRenewal { leader: node_id_at(node), lease, last: idle.last_entry_id() };
+        for to in idle.follower_contacts().iter().map(|contact| node_position(contact.node)) {
             self.transmit(node, to, || Event::Renewal { from, to, renewal, sent });
         }
         Ok(())
@@ -300,16 +304,16 @@ impl RaftSimulation {
         renewal: LeaseRenewal,
         sent: Time,
     ) -> CheckResult {
-        let now = self.nodes[node].clock(self.now);
-        if !self.nodes[node].idle.as_mut().is_some_and(|idle| idle.renew(renewal, now)) {
+        let now = self.nodes[node].local_time(self.now);
+        if !self.nodes[node].idle.as_mut().is_some_and(|idle| idle.renew_lease(renewal, now)) {
             self.step(node, |_| ())?;
             let Node { raft: Some(raft), idle, .. } = &mut self.nodes[node] else { return Ok(()) };
             *idle = raft.try_idle_as_follower(renewal);
         }
         if self.nodes[node].idle.is_some() {
-            let by = id(node);
+            let by = node_id_at(node);
             let last = renewal.last;
-            self.history.record_promise(by, (renewal.leader, renewal.lease), self.now);
+            self.history.record_lease_grant(by, (renewal.leader, renewal.lease), self.now);
             self.transmit(node, from.0, || Event::Local(from, Local::Renewed { by, last, sent }));
         } else {
             self.transmit(node, from.0, || Event::Local(from, Local::RenewalRefused));
@@ -323,7 +327,7 @@ impl RaftSimulation {
                 _ = self.step(node, |it| it.handle_response(ticket, answer))?
             }
             Local::Renewed { by, last, sent } => {
-                let now = self.nodes[node].clock(self.now);
+                let now = self.nodes[node].local_time(self.now);
                 if !self.nodes[node]
                     .idle
                     .as_mut()
@@ -353,11 +357,13 @@ impl RaftSimulation {
             Local::Apply(_) => {}
             Local::Install { from, ticket, snapshot } => {
                 let (base, (_, members)) = snapshot.last.zip(snapshot.config.clone()).unwrap();
-                self.history.check_removal(&self.nodes[node], Some(base))?;
-                self.nodes[node].install(snapshot);
+                self.history.check_truncation(&self.nodes[node], Some(base))?;
+                self.nodes[node].install_snapshot(snapshot);
                 self.nodes[node].is_receiving_snapshot = false;
                 self.snapshots += 1;
-                self.step(node, |raft| raft.finish_install(base, Membership::clone(&members)))?;
+                self.step(node, |raft| {
+                    raft.finish_snapshot_install(base, Membership::clone(&members))
+                })?;
                 self.after(
                     4,
                     Event::Local(from, Local::Response(ticket, Response::Installed(base))),
@@ -379,7 +385,7 @@ impl RaftSimulation {
             return Ok(());
         }
         let begun = self.step(node, |raft| {
-            let begun = raft.begin_install(id(from.0), ticket.term, base);
+            let begun = raft.begin_snapshot_install(node_id_at(from.0), ticket.term, base);
             (begun, raft.write_count())
         })?;
         let (answer, after) = match begun {
@@ -393,13 +399,13 @@ impl RaftSimulation {
                 return Ok(());
             }
         };
-        self.reply(node, Reply { answer, after }, from, ticket)
+        self.reply(node, DeferredReply { answer, after }, from, ticket)
     }
 
     fn reply(
         &mut self,
         node: usize,
-        reply: Reply,
+        reply: DeferredReply,
         to: Process,
         ticket: RequestTicket,
     ) -> CheckResult {
@@ -445,9 +451,10 @@ impl RaftSimulation {
             return Ok(());
         };
         if !raft.has_pending_config() && self.history.configs.last() == Some(raft.members()) {
-            let is_former = |node: &usize| !raft.members().addresses().contains_key(&id(*node));
+            let is_former =
+                |node: &usize| !raft.members().addresses().contains_key(&node_id_at(*node));
             self.retired.extend((0..NODES).filter(is_former));
-            return check_commit_is_saved(&self.nodes, raft);
+            return check_commit_is_durable(&self.nodes, raft);
         }
         Ok(())
     }
@@ -483,12 +490,12 @@ impl RaftSimulation {
         let change = match (kind, members.incoming_voters()) {
             (0 | 1, _) => {
                 return self
-                    .step(leader, |it| it.transfer_leadership(id(other), on_timeout))
+                    .step(leader, |it| it.transfer_leadership(node_id_at(other), on_timeout))
                     .map(drop);
             }
             (4.., Some(goal)) => MembershipChange::Voters(goal.clone()),
-            (2..6, _) => MembershipChange::AddLearner(id(other), String::new()),
-            (6, _) => MembershipChange::RemoveLearner(id(other)),
+            (2..6, _) => MembershipChange::AddLearner(node_id_at(other), String::new()),
+            (6, _) => MembershipChange::RemoveLearner(node_id_at(other)),
             _ => {
                 let members = members.addresses().keys().copied();
                 MembershipChange::Voters(members.filter(|_| self.random.u8(..4) > 0).collect())
@@ -540,7 +547,7 @@ impl RaftSimulation {
             if let Some(((leader, run), read)) = pending.leader {
                 let raft =
                     self.nodes[leader].raft.as_ref().filter(|_| self.nodes[leader].run == run);
-                match raft.map(|raft| raft.is_confirmed(read)) {
+                match raft.map(|raft| raft.is_read_confirmed(read)) {
                     Some(Ok(true)) => pending.leader = None,
                     waits => return waits == Some(Ok(false)),
                 }
@@ -561,7 +568,7 @@ impl RaftSimulation {
         node: usize,
         input: impl FnOnce(&mut Raft) -> T,
     ) -> Result<Option<T>, String> {
-        let now = self.nodes[node].clock(self.now);
+        let now = self.nodes[node].local_time(self.now);
         let Node { raft: Some(raft), idle, .. } = &mut self.nodes[node] else { return Ok(None) };
         if let Some(idle) = idle.take() {
             raft.merge_idle_state(&idle);
@@ -585,10 +592,10 @@ impl RaftSimulation {
         }
         if std::mem::take(&mut self.history.has_new_config) {
             let members = self.history.configs.last().unwrap().addresses();
-            self.retired.retain(|node| !members.contains_key(&id(*node)));
+            self.retired.retain(|node| !members.contains_key(&node_id_at(*node)));
             crash_risk = crash_risk.max(5);
         }
-        self.history.check_lag(&self.nodes[node])?;
+        self.history.check_config_lag(&self.nodes[node])?;
         self.deliver(node);
         self.release_answers(node)?;
         if self.now < FAULTS_END && self.now > 0 && self.random.u8(..100) < crash_risk {
@@ -602,16 +609,16 @@ impl RaftSimulation {
     fn write(&mut self, node: usize, write: Write) -> Result<u8, String> {
         let process = self.process(node);
         let own = &self.nodes[node];
-        let leads = own.cached.vote.choice == VoteChoice::Leader(id(node));
+        let leads = own.cached.vote.choice == VoteChoice::Leader(node_id_at(node));
         let mut crash_risk = 0;
         if let Write::Vote(vote, _) = write
             && vote != own.cached.vote
         {
-            self.history.record_vote(id(node), vote);
+            self.history.record_vote(node_id_at(node), vote);
         }
         match &write {
             Write::Vote(vote, _) if *vote == own.cached.vote => {}
-            Write::Vote(vote, _) if vote.choice == VoteChoice::Leader(id(node)) => {
+            Write::Vote(vote, _) if vote.choice == VoteChoice::Leader(node_id_at(node)) => {
                 self.history.record_leader(&self.nodes, node, vote.term)?;
                 crash_risk = 10;
             }
@@ -619,10 +626,10 @@ impl RaftSimulation {
             Write::Append(entries)
                 if leads && matches!(entries[0].payload, Payload::Members(_)) =>
             {
-                self.history.check_change(own)?;
+                self.history.check_membership_change(own)?;
                 crash_risk = 5;
             }
-            Write::TruncateAfter(last) => self.history.check_removal(own, *last)?,
+            Write::TruncateAfter(last) => self.history.check_truncation(own, *last)?,
             Write::Commit(up_to) => {
                 crash_risk = if leads && up_to.term < own.cached.vote.term { 50 } else { 0 };
                 self.history.record_commit(&self.nodes, node, *up_to)?;
@@ -677,7 +684,7 @@ impl RaftSimulation {
         let vote = durable.vote;
         let ready: Vec<_> =
             held.extract_if(.., |(reply, ..)| raft.is_synced(reply.after)).collect();
-        for (Reply { answer, .. }, to, ticket) in ready {
+        for (DeferredReply { answer, .. }, to, ticket) in ready {
             let is_binding = !matches!(
                 ticket.subject,
                 RequestSummary::Vote(ElectionKind::PreVote) | RequestSummary::TakeOver

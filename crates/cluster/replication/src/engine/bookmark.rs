@@ -15,10 +15,10 @@ use aryavarth::{KvStore, Result, Sequence, WriteBatch};
 use bytes::Buf as _;
 
 use crate::entry_log::ShardId;
-use crate::split::bookmark_key;
+use crate::split::snapshot_progress_key;
 
 #[derive(Debug, Default)]
-pub(super) struct SnapshotBookmark {
+pub(super) struct SnapshotResumePoint {
     pub snapshot: u64,
     /// Identifies the replica instance. The value changes if the replica is removed and recreated.
     pub replica: u64,
@@ -31,11 +31,11 @@ pub(super) struct SnapshotBookmark {
     pub splits: Vec<u8>,
 }
 
-impl SnapshotBookmark {
+impl SnapshotResumePoint {
     /// Reads the saved progress of an interrupted snapshot transfer for `shard`. Returns `None` if
     /// the record is missing or unreadable.
-    pub fn read(store: &KvStore, shard: ShardId) -> Option<SnapshotBookmark> {
-        let bytes = store.get(bookmark_key(shard)).ok()??;
+    pub fn read(store: &KvStore, shard: ShardId) -> Option<SnapshotResumePoint> {
+        let bytes = store.get(snapshot_progress_key(shard)).ok()??;
         let mut rest = &bytes[..];
         let mut next = || rest.try_get_u64_le().ok();
         let snapshot = next()?;
@@ -43,7 +43,7 @@ impl SnapshotBookmark {
         let chunks = next()?;
         let before = next()?;
         let before = (before != u64::MAX).then_some(Sequence(before));
-        Some(SnapshotBookmark { snapshot, replica, chunks, before, splits: rest.to_vec() })
+        Some(SnapshotResumePoint { snapshot, replica, chunks, before, splits: rest.to_vec() })
     }
 
     /// Returns a write batch that saves this snapshot transfer progress for `shard`.
@@ -51,13 +51,13 @@ impl SnapshotBookmark {
         let before = self.before.map_or(u64::MAX, |before| before.0);
         let numbers = [self.snapshot, self.replica, self.chunks, before].map(u64::to_le_bytes);
         let mut batch = WriteBatch::new();
-        batch.set(bookmark_key(shard), [numbers.as_flattened(), &self.splits].concat());
+        batch.set(snapshot_progress_key(shard), [numbers.as_flattened(), &self.splits].concat());
         batch
     }
 
     pub fn remove(store: &KvStore, shards: impl IntoIterator<Item = ShardId>) -> Result<()> {
         let mut batch = WriteBatch::new();
-        for key in shards.into_iter().map(bookmark_key) {
+        for key in shards.into_iter().map(snapshot_progress_key) {
             if store.contains(&key).unwrap_or(true) {
                 batch.remove(key);
             }

@@ -11,7 +11,7 @@
 
 use std::collections::BTreeSet;
 
-use aryavarth::{ResetWrites, WriteBatch};
+use aryavarth::{LogResetWrites, WriteBatch};
 use aryavarth_raft::{Membership, Vote};
 
 use super::{EngineStore, SCAN_STEP_BYTES};
@@ -120,17 +120,17 @@ impl ForcedRestart {
         }
         let waiting = config_of(&[member, (lost, String::new())])?;
         for &heir in missed.intersection(&heirs) {
-            effects.set(split::born_key(heir), &waiting);
+            effects.set(split::initial_config_key(heir), &waiting);
             let behind: BTreeSet<ShardId> = all.range(heir..).skip(1).copied().collect();
             if !behind.is_empty() {
                 effects.set(split::split_key(heir), split::encode(&behind));
             }
         }
-        let writes = ResetWrites { effects, left_behind: &missed - &heirs };
+        let writes = LogResetWrites { effects, left_behind: &missed - &heirs };
         // Hold the lock so that a concurrent key removal sees the orphaned keys and the new splits
         // atomically.
         let locked = data.splits.as_ref().map(|splits| (splits, splits.notified.lock()));
-        log.reset_with(base, Some((base, &config)), &writes)?;
+        log.reset_with_writes(base, Some((base, &config)), &writes)?;
         if let Some((splits, mut notified)) = locked {
             data.notify_splits(shard, splits, &mut notified)?;
         }

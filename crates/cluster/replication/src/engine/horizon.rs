@@ -21,7 +21,7 @@ use bytes::Buf as _;
 
 use super::EngineStore;
 use crate::entry_log::{EntryId, ShardId};
-use crate::split::horizon_key;
+use crate::split::snapshot_horizon_key;
 
 pub(super) fn decode(mut record: &[u8]) -> Option<EntryId> {
     Some(EntryId::new(record.try_get_u64_le().ok()?, record.try_get_u64_le().ok()?))
@@ -33,9 +33,9 @@ impl EngineStore {
     ///
     /// # Errors
     /// Fails if this node has no replica of `shard`.
-    pub fn inconsistent_until(&self, shard: ShardId) -> Result<Option<EntryId>> {
+    pub fn min_consistent_entry(&self, shard: ShardId) -> Result<Option<EntryId>> {
         let Some(horizon) = self.horizon(shard) else { return Ok(None) };
-        let is_in_log = self.replica(shard)?.id_at(horizon.index)? == Some(horizon);
+        let is_in_log = self.replica(shard)?.entry_id_at(horizon.index)? == Some(horizon);
         Ok((!is_in_log && !self.has_applied(shard, horizon)).then_some(horizon))
     }
 
@@ -47,7 +47,7 @@ impl EngineStore {
     /// Returns the newest log entry whose writes may have reached this replica through a snapshot,
     /// or `None` if that record is missing or unreadable.
     fn horizon(&self, shard: ShardId) -> Option<EntryId> {
-        decode(&self.store.get(horizon_key(shard)).ok()??)
+        decode(&self.store.get(snapshot_horizon_key(shard)).ok()??)
     }
 
     fn has_applied(&self, shard: ShardId, entry: EntryId) -> bool {
@@ -58,15 +58,23 @@ impl EngineStore {
     /// Adds a record to a snapshot chunk that names the newest log entry whose writes the chunk may
     /// contain. This is the later of `entry` and the entry recorded by this replica's own last
     /// snapshot.
-    pub(super) fn add_horizon(&self, shard: ShardId, entry: Option<EntryId>, to: &mut WriteBatch) {
+    pub(super) fn add_snapshot_horizon_record(
+        &self,
+        shard: ShardId,
+        entry: Option<EntryId>,
+        to: &mut WriteBatch,
+    ) {
         if let Some(EntryId { term, index }) = entry.max(self.horizon(shard)) {
-            to.set(horizon_key(shard), [term.0, index.0].map(u64::to_le_bytes).as_flattened());
+            to.set(
+                snapshot_horizon_key(shard),
+                [term.0, index.0].map(u64::to_le_bytes).as_flattened(),
+            );
         }
     }
 
     /// Removes the record that says how far a snapshot was ahead of the log, once the log has been
     /// applied up to that point. The record is obsolete by then, so a failure is harmless.
-    pub(super) fn remove_passed_horizon(&self, shard: ShardId) {
+    pub(super) fn remove_obsolete_snapshot_horizon(&self, shard: ShardId) {
         let is_passed = || self.horizon(shard).is_some_and(|it| self.has_applied(shard, it));
         // Check again under the lock, because a snapshot chunk could concurrently store a later
         // horizon.
@@ -74,7 +82,8 @@ impl EngineStore {
             && let Some(_incoming) = self.incoming.try_lock()
             && is_passed()
         {
-            let _ = self.store.write_unsynced(WriteBatch::new().remove(horizon_key(shard)));
+            let _ =
+                self.store.write_unsynced(WriteBatch::new().remove(snapshot_horizon_key(shard)));
         }
     }
 }

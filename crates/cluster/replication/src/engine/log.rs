@@ -34,7 +34,7 @@ impl EntryLog for EngineLog {
     }
 
     fn save_committed(&self, id: EntryId) -> Result<()> {
-        self.log.save_committed(id)
+        self.log.save_commit_index(id)
     }
 
     fn truncate_after(&self, last: Option<EntryId>) -> Result<()> {
@@ -47,10 +47,10 @@ impl EntryLog for EngineLog {
         self.apply(up_to.index)?;
         let state = self.log.state()?;
         #[cfg(feature = "simulation")]
-        let up_to = planted::purged_up_to(up_to, &state);
+        let up_to = planted::effective_purge_target(up_to, &state);
         let is_beyond = state.last.is_none_or(|last| last.index < up_to.index);
         #[cfg(feature = "simulation")]
-        let is_beyond = is_beyond || planted::is_not_applied(up_to, &state);
+        let is_beyond = is_beyond || planted::triggers_early_purge_bug(up_to, &state);
         if is_beyond {
             let config = state.config.as_ref().map(|(id, bytes)| (*id, &bytes[..]));
             return self.log.reset(up_to, config);
@@ -59,7 +59,7 @@ impl EntryLog for EngineLog {
     }
 
     fn id_at(&self, index: EntryIndex) -> Option<EntryId> {
-        self.log.id_at(index).ok()?
+        self.log.entry_id_at(index).ok()?
     }
 
     fn read(&self, indexes: Range<u64>, max_bytes: u64) -> Result<Vec<LoggedEntry>> {
@@ -74,7 +74,7 @@ impl EntryLog for EngineLog {
             self.store.raise_alarm();
         }
         applied?;
-        self.store.remove_passed_horizon(self.log.shard());
+        self.store.remove_obsolete_snapshot_horizon(self.log.shard());
         self.store.check_for_splits(self.log.shard())
     }
 
@@ -87,7 +87,7 @@ impl EntryLog for EngineLog {
     }
 
     fn hides_keys(&self) -> bool {
-        self.store.store.has_hidden_keys()
+        self.store.store.has_unreadable_keys()
     }
 
     fn exceeds_memory(&self) -> bool {

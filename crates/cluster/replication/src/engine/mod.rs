@@ -36,8 +36,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use aryavarth::{
-    DiskFullness, EntryRef, Error, KvStore, ReplicatedLog, Result, Room, ScanStatus, SectionOf,
-    Sequence, ShardScan, SpaceClaim, WriteBatch,
+    AvailableSpace, DiskFullness, EntryRef, Error, KvStore, ReplicatedLog, Result, ScanStatus,
+    SectionOf, Sequence, ShardScan, SpaceClaim, WriteBatch,
 };
 use parking_lot::{Mutex, MutexGuard};
 
@@ -192,7 +192,7 @@ impl EngineStore {
         if notified.get(&shard).is_some_and(|notified| *notified == into) {
             return Ok(());
         }
-        split::make_replicas(&self.store, shard, &into)?;
+        split::create_child_replicas(&self.store, shard, &into)?;
         self.empty().retain(|shard| !into.contains(shard));
         (splits.listener)(&into);
         notified.insert(shard, into.clone());
@@ -269,7 +269,7 @@ impl EngineStore {
     ) -> Result<ShardScan> {
         let first = if self.splits.is_some() { ShardId(1).min(shard) } else { shard };
         #[cfg(feature = "simulation")]
-        let first = if planted::are_split_keys_not_copied() { shard } else { first };
+        let first = if planted::is_split_copy_bug_enabled() { shard } else { first };
         let scan = self.store.begin_shard_scan(first..=shard, older_than)?;
         Ok(match sections {
             Some(sections) => scan.within(sections),
@@ -319,23 +319,23 @@ impl NodeStore for EngineStore {
     }
 
     fn slows_writers(&self) -> bool {
-        self.store.slows_writers()
+        self.store.is_throttling_writes()
     }
 
     fn fullness(&self) -> DiskFullness {
-        self.store.fullness()
+        self.store.disk_fullness()
     }
 
-    fn room(&self) -> Room {
-        self.store.room()
+    fn room(&self) -> AvailableSpace {
+        self.store.available_space()
     }
 
     fn request_room(&self, claim: SpaceClaim, bytes: u64) {
-        self.store.request_room(claim, bytes);
+        self.store.request_space(claim, bytes);
     }
 
     fn await_room(&self, claim: SpaceClaim, bytes: u64) -> bool {
-        self.store.await_room(claim, bytes)
+        self.store.wait_for_space(claim, bytes)
     }
 
     fn failure(&self) -> Option<Error> {

@@ -3,7 +3,7 @@
 use aryavarth::planted::{PlantedBug, is_planted};
 use aryavarth::{EntryId, ReplicatedState, WriteBatch};
 
-pub(super) fn without_tail(chunk: WriteBatch) -> WriteBatch {
+pub(super) fn maybe_inject_record_loss(chunk: WriteBatch) -> WriteBatch {
     if !is_planted(PlantedBug::SnapshotWithoutTail) {
         return chunk;
     }
@@ -15,18 +15,18 @@ pub(super) fn without_tail(chunk: WriteBatch) -> WriteBatch {
     cut
 }
 
-pub(super) fn are_split_keys_not_copied() -> bool {
+pub(super) fn is_split_copy_bug_enabled() -> bool {
     is_planted(PlantedBug::SplitKeysNotCopied)
 }
 
 /// Returns whether the `PurgeTooEarly` bug is enabled and `up_to` has not been applied.
-pub(super) fn is_not_applied(up_to: EntryId, state: &ReplicatedState) -> bool {
+pub(super) fn triggers_early_purge_bug(up_to: EntryId, state: &ReplicatedState) -> bool {
     is_planted(PlantedBug::PurgeTooEarly) && state.applied < Some(up_to)
 }
 
 /// Returns the entry up to which to purge. If the `PurgeTooEarly` bug is enabled, this is the last
 /// entry, even if it has not been applied.
-pub(super) fn purged_up_to(up_to: EntryId, state: &ReplicatedState) -> EntryId {
+pub(super) fn effective_purge_target(up_to: EntryId, state: &ReplicatedState) -> EntryId {
     let last = state.last.filter(|_| is_planted(PlantedBug::PurgeTooEarly));
     last.unwrap_or(up_to)
 }

@@ -12,10 +12,10 @@ use aryavarth::{
     CorruptContent, Error, KeyspaceNumber, Result, ScanStatus, ScrubFinding, Sequence, WriteBatch,
 };
 
-use super::bookmark::SnapshotBookmark;
+use super::bookmark::SnapshotResumePoint;
 use super::{EngineStore, SCAN_STEP_BYTES, Splits};
 use crate::entry_log::ShardId;
-use crate::snapshot::throttle::{Throttle, Urgency};
+use crate::snapshot::throttle::{SnapshotUrgency, Throttle};
 use crate::split;
 
 /// The keys of other replicas on this node.
@@ -60,10 +60,10 @@ impl EngineStore {
             == LeftoverKeys::Something
         {
             self.empty().remove(&shard);
-            return self.store.record_leftover_keys(shard);
+            return self.store.mark_has_leftover_keys(shard);
         }
         self.empty().insert(shard);
-        self.store.record_keys_cleared(shard)
+        self.store.mark_leftover_keys_cleared(shard)
     }
 
     /// Returns the keys owned by all local replicas other than that of `shard`.
@@ -129,8 +129,10 @@ impl EngineStore {
 
     /// Returns the priority of removing a shard's keys. It is critical during snapshot
     /// installation, because the replica accepts no entries until its old keys are gone.
-    fn urgency_of_removal(&self, shard: ShardId) -> Urgency {
-        self.store.existing_replica(shard).map_or(Urgency::Routine, |_| Urgency::Critical)
+    fn urgency_of_removal(&self, shard: ShardId) -> SnapshotUrgency {
+        self.store
+            .existing_replica(shard)
+            .map_or(SnapshotUrgency::Routine, |_| SnapshotUrgency::Critical)
     }
 
     fn write_removals(
@@ -142,7 +144,7 @@ impl EngineStore {
             // Discard the saved progress of interrupted snapshot transfers. The keys that they have
             // received belong to no replica yet, so this batch may delete some.
             let shards = self.store.replicated_shards().into_iter();
-            SnapshotBookmark::remove(
+            SnapshotResumePoint::remove(
                 &self.store,
                 shards.filter(|shard| !coming_in.contains_key(shard)),
             )?;

@@ -8,17 +8,17 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use aryavarth::{
-    Effect, EntryRef, Error, PriorReplicaState, ReplicatedLog, ResetWrites, Result, ScanStatus,
-    ShardScan, WriteBatch,
+    EntryRef, Error, LogResetWrites, PriorReplicaState, ReplicatedLog, Result, ScanStatus,
+    ShardScan, WriteBatch, WriteEffect,
 };
 
-use super::bookmark::SnapshotBookmark;
+use super::bookmark::SnapshotResumePoint;
 #[cfg(feature = "simulation")]
 use super::planted;
 use super::{EngineStore, SCAN_STEP_BYTES, horizon};
 use crate::entry_log::{EntryId, ShardId};
 use crate::split;
-use crate::store::{NodeStore, ShardData, ShardInstall, SnapshotChunks};
+use crate::store::{NodeStore, ShardData, SnapshotChunks, SnapshotInstaller};
 
 /// Approximate size of a snapshot chunk, in bytes.
 const CHUNK_BYTES: u64 = 256 << 10;
@@ -55,7 +55,7 @@ impl ShardData for EngineStore {
         Ok(Box::new(Export { from: self.clone(), shard, keys, scan }))
     }
 
-    fn begin_install(&self, shard: ShardId) -> Result<Box<dyn ShardInstall>> {
+    fn begin_install(&self, shard: ShardId) -> Result<Box<dyn SnapshotInstaller>> {
         let state = self.replica(shard)?.state()?;
         // A new replica is empty, so its first snapshot has no old records to remove. If that
         // snapshot is retried, however, the records left by the failed attempt must be removed.
@@ -63,7 +63,7 @@ impl ShardData for EngineStore {
         let before = if is_new { None } else { Some(self.newest()?) };
         *self.incoming().entry(shard).or_default() += 1;
         let pledge = state.pledge;
-        let progress = SnapshotBookmark { before, ..SnapshotBookmark::default() };
+        let progress = SnapshotResumePoint { before, ..SnapshotResumePoint::default() };
         Ok(Box::new(Install { into: self.clone(), shard, pledge, progress, is_resumable: false }))
     }
 }
@@ -90,7 +90,7 @@ impl Iterator for Export {
             scanned += SCAN_STEP_BYTES;
             let status = self.from.scan_shard(&*self.keys, scan, |entry| {
                 let EntryRef { value, tag, expires_at, .. } = entry;
-                let effect = Effect::Set { value, tag, expires_at };
+                let effect = WriteEffect::Set { value, tag, expires_at };
                 chunk.in_keyspace(entry.keyspace).push(entry.key, effect);
             });
             match status {
@@ -104,13 +104,13 @@ impl Iterator for Export {
         }
         #[cfg(feature = "simulation")]
         if self.scan.is_none() {
-            chunk = planted::without_tail(chunk);
+            chunk = planted::maybe_inject_record_loss(chunk);
         }
         // The commit position covers every change in this chunk, because the engine marks an entry
         // as committed before it modifies any key.
         let state = self.from.replica(self.shard).and_then(|log| log.state());
         Some(state.map(|state| {
-            self.from.add_horizon(self.shard, state.committed, &mut chunk);
+            self.from.add_snapshot_horizon_record(self.shard, state.committed, &mut chunk);
             chunk
         }))
     }
@@ -123,7 +123,7 @@ struct Install {
     /// change if the replica is removed and recreated, so they identify the replica that this
     /// snapshot is meant for.
     pledge: Option<PriorReplicaState>,
-    progress: SnapshotBookmark,
+    progress: SnapshotResumePoint,
     /// Whether the progress is stored after each chunk.
     is_resumable: bool,
 }
@@ -154,21 +154,21 @@ impl Install {
 
     fn write_chunk(&mut self, records: &WriteBatch) -> Result<()> {
         let splits = split::split_key(self.shard);
-        let horizon = split::horizon_key(self.shard);
+        let horizon = split::snapshot_horizon_key(self.shard);
         let mut others = WriteBatch::new();
         let mut newest = None;
         for operation in records.operations() {
             match operation.effect {
-                Effect::Set { value, .. } if operation.key == splits => {
+                WriteEffect::Set { value, .. } if operation.key == splits => {
                     self.progress.splits = value.to_vec();
                 }
-                Effect::Set { value, .. } if operation.key == horizon => {
+                WriteEffect::Set { value, .. } if operation.key == horizon => {
                     newest = newest.max(horizon::decode(value));
                 }
                 effect => _ = others.in_keyspace(operation.keyspace).push(operation.key, effect),
             }
         }
-        self.into.add_horizon(self.shard, newest, &mut others);
+        self.into.add_snapshot_horizon_record(self.shard, newest, &mut others);
         self.write(&others)
     }
 }
@@ -183,12 +183,12 @@ impl Drop for Install {
     }
 }
 
-impl ShardInstall for Install {
+impl SnapshotInstaller for Install {
     fn resume(&mut self, snapshot: u64) -> Result<u64> {
         self.is_resumable = self.on_replica(ReplicatedLog::state)?.last.is_none();
         let replica = self.pledge.as_ref().map_or(0, |pledge| pledge.until.0);
         let stored =
-            SnapshotBookmark::read(&self.into.store, self.shard).filter(|_| self.is_resumable);
+            SnapshotResumePoint::read(&self.into.store, self.shard).filter(|_| self.is_resumable);
         match stored.filter(|it| (it.snapshot, it.replica) == (snapshot, replica)) {
             Some(stored) => self.progress = stored,
             None => {
@@ -208,7 +208,7 @@ impl ShardInstall for Install {
     fn finish(self: Box<Self>, base: EntryId, config: &[u8]) -> Result<()> {
         let shard = self.shard;
         let split_off = split::decode(&self.progress.splits);
-        let mut writes = ResetWrites::default();
+        let mut writes = LogResetWrites::default();
         if !split_off.is_empty() {
             writes.effects.set(split::split_key(shard), &self.progress.splits);
         }
@@ -224,10 +224,10 @@ impl ShardInstall for Install {
             self.into.empty().retain(|shard| !writes.left_behind.contains(shard));
         }
         self.on_replica(|log| {
-            SnapshotBookmark::remove(&self.into.store, [shard])?;
-            log.reset_with(base, Some((base, config)), &writes)
+            SnapshotResumePoint::remove(&self.into.store, [shard])?;
+            log.reset_with_writes(base, Some((base, config)), &writes)
         })?;
-        self.into.remove_passed_horizon(shard);
+        self.into.remove_obsolete_snapshot_horizon(shard);
         self.into.check_for_splits(shard)?;
         self.into.sync()
     }

@@ -5,7 +5,7 @@ use aryavarth::{EntryIndex, Options, Payload, Term};
 
 use super::*;
 use crate::entry_log::{EntryId, NewEntry};
-use crate::store::{ShardData, ShardInstall};
+use crate::store::{ShardData, SnapshotInstaller};
 
 const SHARD: ShardId = ShardId(1);
 
@@ -14,7 +14,7 @@ fn open() -> KvStore {
     KvStore::open_with("/store", Options::default().disk(disk)).unwrap()
 }
 
-fn chunk(install: &mut Box<dyn ShardInstall>, keys: &[&str]) {
+fn chunk(install: &mut Box<dyn SnapshotInstaller>, keys: &[&str]) {
     let mut batch = WriteBatch::new();
     keys.iter().for_each(|key| _ = batch.set(key, "x"));
     install.chunk(&batch).unwrap();
@@ -100,7 +100,7 @@ fn empty_chunks_are_sent_while_no_record_is_found() {
 
 #[test]
 fn a_snapshot_omits_later_records_that_compaction_has_moved() {
-    let options = Options::tiny().disk(Arc::new(SimDisk::new()));
+    let options = Options::tiny_for_tests().disk(Arc::new(SimDisk::new()));
     let store = KvStore::open_with("/store", options).unwrap();
     let data = EngineStore::new(store.clone(), Arc::new(|_| SHARD));
     store.set("earlier", "x").unwrap();
@@ -176,7 +176,7 @@ fn a_snapshot_resumes_only_while_all_its_chunks_are_there() {
 #[test]
 fn copying_and_removing_read_about_one_shard() {
     let disk = Arc::new(SimDisk::new());
-    let options = Options::tiny().segment_size(1 << 20).disk(disk.clone());
+    let options = Options::tiny_for_tests().segment_size(1 << 20).disk(disk.clone());
     let store = KvStore::open_with("/store", options).unwrap();
     let data = splittable_store(&store);
     let log = data.log(SHARD).unwrap();
@@ -190,7 +190,7 @@ fn copying_and_removing_read_about_one_shard() {
     }
     for (index, into) in [(900, 3), (901, 2)] {
         let voters = [(crate::NodeId(1), String::new())];
-        commit(index, &split::split_write_batch(&store, SHARD, ShardId(into), &voters).unwrap());
+        commit(index, &split::build_split_batch(&store, SHARD, ShardId(into), &voters).unwrap());
     }
     // Subtract one from each chunk's length, because every chunk contains an extra record with the
     // sender's log position.
@@ -256,7 +256,7 @@ fn a_replica_is_inconsistent_from_the_first_chunk_until_it_has_the_last_entry_in
         log
     };
     let commit = |data: &EngineStore, index| append(data, index).apply(EntryIndex(index)).unwrap();
-    let until = || on(&store).inconsistent_until(SHARD).unwrap().map(|it| it.index.0);
+    let until = || on(&store).min_consistent_entry(SHARD).unwrap().map(|it| it.index.0);
     let follower = on(&store);
     for (data, entries) in [(&leader, 4), (&slower, 3), (&follower, 1)] {
         (0..entries).for_each(|index| commit(data, index));

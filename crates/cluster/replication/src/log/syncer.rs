@@ -74,13 +74,13 @@ impl Reporter {
     /// of bytes to flush.
     fn begin_sync(&self) -> OperationGuard<'_> {
         let bytes = self.unsynced_bytes.swap(0, Ordering::Relaxed);
-        self.watchdog.allow_for_sync(bytes);
-        self.syncs.begin()
+        self.watchdog.extend_sync_time_limit(bytes);
+        self.syncs.begin_operation()
     }
 
     fn end_sync(&self, running: OperationGuard<'_>) {
         drop(running);
-        self.watchdog.allow_for_sync(0);
+        self.watchdog.extend_sync_time_limit(0);
     }
 }
 
@@ -138,7 +138,10 @@ impl Syncer {
     }
 
     /// Calls `done` once all earlier writes are durable, or with the error if they never will be.
-    pub fn after_sync(&self, done: impl FnOnce(std::result::Result<(), &Error>) + Send + 'static) {
+    pub fn on_next_sync(
+        &self,
+        done: impl FnOnce(std::result::Result<(), &Error>) + Send + 'static,
+    ) {
         let waiting = self.0.waiting.lock();
         match waiting.as_ref().map(|waiting| waiting.send(Request::Sync(Box::new(done)))) {
             Some(Err(mpsc::error::SendError(Request::Sync(done)))) => done(Err(&Error::Closed)),
@@ -168,7 +171,7 @@ impl Syncer {
     /// Fails if this or an earlier sync has failed, or if the sync thread has exited.
     pub async fn sync(&self) -> Result<()> {
         let (done, result) = oneshot::channel();
-        self.after_sync(move |outcome| {
+        self.on_next_sync(move |outcome| {
             // Ignore send errors, because the caller may have stopped waiting.
             let _ = done.send(outcome.map_err(Error::clone));
         });
@@ -312,7 +315,7 @@ mod tests {
         let (order, done) = mpsc::channel();
         for number in 0..100 {
             let order = order.clone();
-            syncer.after_sync(move |outcome| order.send((number, outcome.is_ok())).unwrap());
+            syncer.on_next_sync(move |outcome| order.send((number, outcome.is_ok())).unwrap());
         }
         drop(order);
         drop(release);
@@ -333,11 +336,11 @@ mod tests {
             Ok(())
         })
         .unwrap();
-        syncer.after_sync(|_| {});
+        syncer.on_next_sync(|_| {});
         begins.recv().unwrap();
         let (done, result) = mpsc::channel();
         let seen = Arc::clone(&syncs);
-        syncer.after_sync(move |_| done.send(seen.load(Ordering::SeqCst)).unwrap());
+        syncer.on_next_sync(move |_| done.send(seen.load(Ordering::SeqCst)).unwrap());
         assert_eq!(result.recv().unwrap(), 2);
     }
 

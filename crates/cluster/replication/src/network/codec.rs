@@ -10,7 +10,7 @@
 
 use std::marker::PhantomData;
 
-use aryavarth_base::blocking::in_place;
+use aryavarth_base::blocking::run_blocking_in_place;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use prost::Message;
 use tonic::Status;
@@ -94,7 +94,7 @@ impl<U: Message + Default> Decoder for ChecksumDecoder<U> {
 /// Runs `work` for a message of `length` bytes. If the message is large, other tasks are handed to
 /// other threads so that they are not blocked.
 fn block_in_place_if_large<T>(length: usize, work: impl FnOnce() -> T) -> T {
-    if length > MAX_INLINE_BYTES { in_place(work) } else { work() }
+    if length > MAX_INLINE_BYTES { run_blocking_in_place(work) } else { work() }
 }
 
 /// Replaces the contents of `to` with the encoded message followed by its checksum.

@@ -6,7 +6,7 @@ use aryavarth_topology::status::UnreachableCause;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status, TimeoutExpired};
 
-use crate::network::peers::causes;
+use crate::network::peers::error_chain;
 use crate::security::identity::PeerRejection;
 use crate::security::tls::TlsFailure;
 
@@ -16,19 +16,19 @@ const NO_CLUSTER_HEADER: &str = "aryavarth-no-cluster";
 /// Returns the status with which a process that has not joined a cluster responds to peers. This is
 /// not a [`PeerRejection`], because the process may become a node at any time and callers should
 /// retry.
-pub(crate) fn no_cluster_status() -> Status {
+pub(crate) fn not_in_cluster_status() -> Status {
     let mut status = Status::unavailable("the process at this address belongs to no cluster yet");
     status.metadata_mut().insert(NO_CLUSTER_HEADER, MetadataValue::from_static("1"));
     status
 }
 
 /// Classifies the error of a call.
-pub(crate) fn cause_of_status(status: &Status) -> UnreachableCause {
+pub(crate) fn classify_status(status: &Status) -> UnreachableCause {
     match PeerRejection::from_status(status) {
         // The peer rejects the caller's data directory, which does not indicate a problem with the
         // peer itself.
         Some(PeerRejection::AnotherIncarnation) => return UnreachableCause::Unknown,
-        Some(refusal) => return cause_of_refusal(refusal),
+        Some(refusal) => return classify_rejection(refusal),
         None => {}
     }
     if status.metadata().contains_key(NO_CLUSTER_HEADER) {
@@ -41,10 +41,10 @@ pub(crate) fn cause_of_status(status: &Status) -> UnreachableCause {
         Some(error) => cause_of_io_error(error),
         None => error.is::<TimeoutExpired>().then_some(UnreachableCause::NoAnswer),
     };
-    causes(status).find_map(classify).unwrap_or(UnreachableCause::Unknown)
+    error_chain(status).find_map(classify).unwrap_or(UnreachableCause::Unknown)
 }
 
-pub(crate) fn cause_of_refusal(refusal: PeerRejection) -> UnreachableCause {
+pub(crate) fn classify_rejection(refusal: PeerRejection) -> UnreachableCause {
     match refusal {
         PeerRejection::NoIdentity => UnreachableCause::NotANode,
         PeerRejection::AnotherProtocol => UnreachableCause::IncompatibleRelease,
@@ -58,7 +58,7 @@ pub(crate) fn cause_of_refusal(refusal: PeerRejection) -> UnreachableCause {
 
 fn cause_of_io_error(error: &io::Error) -> Option<UnreachableCause> {
     if let Some(refusal) = PeerRejection::from_io_error(error) {
-        return Some(cause_of_refusal(refusal));
+        return Some(classify_rejection(refusal));
     }
     if let Some(failure) = error.get_ref().and_then(|inner| inner.downcast_ref::<TlsFailure>()) {
         return Some(failure.cause());

@@ -43,8 +43,8 @@ pub fn send_join_request<'a>(
 ) -> BoxFuture<'a, Result<(Identity, Bytes)>> {
     Box::pin(async move {
         let JoinRequest { incarnation, secret, tls, from, timing, within } = join_request;
-        let identity_headers = Arc::new(IdentityHeaders::for_joining_process(incarnation));
-        let tls = Tls::or_random_key(tls).map_err(|error| Error::Unreachable {
+        let identity_headers = Arc::new(IdentityHeaders::for_joining_node(incarnation));
+        let tls = Tls::configured_or_ephemeral(tls).map_err(|error| Error::Unreachable {
             address: address.to_owned(),
             cause: error.to_string(),
         })?;
@@ -56,7 +56,7 @@ pub fn send_join_request<'a>(
             Error::Unanswered { address: address.to_owned(), cause: "timeout".into() }
         })?;
         let reply = reply.map_err(|status| error_from_status(address, &status))?;
-        let host = identity_headers.check_host(reply.metadata())?;
+        let host = identity_headers.verify_responder_identity(reply.metadata())?;
         Ok((host, reply.into_inner().body))
     })
 }

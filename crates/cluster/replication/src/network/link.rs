@@ -190,7 +190,7 @@ async fn serve(
         };
         let peer = signer.target_node();
         if let Failure::Refused(refusal) = &failure {
-            signer.record_refusal(*refusal);
+            signer.record_rejection(*refusal);
         }
         match &failure {
             Failure::Refused(refusal) if !failed.as_ref().is_some_and(is_reported) => {

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use aryavarth_base::blocking::in_place;
+use aryavarth_base::blocking::run_blocking_in_place;
 use aryavarth_raft::Response;
 use bytes::Bytes;
 use futures_util::StreamExt as _;
@@ -63,9 +63,9 @@ pub trait PeerHandler: Send + Sync + 'static {
 
 /// The local replicas that currently receive requests and timer ticks.
 #[derive(Clone, Default)]
-pub(crate) struct ServedReplicas(Arc<RwLock<BTreeMap<ShardId, Arc<Replica>>>>);
+pub(crate) struct ActiveReplicas(Arc<RwLock<BTreeMap<ShardId, Arc<Replica>>>>);
 
-impl ServedReplicas {
+impl ActiveReplicas {
     pub fn get(&self, shard: ShardId) -> Option<Arc<Replica>> {
         self.0.read().get(&shard).cloned()
     }
@@ -95,7 +95,7 @@ impl ServedReplicas {
 #[derive(Clone)]
 pub(crate) struct PeerService {
     pub identity_headers: Arc<IdentityHeaders>,
-    pub served: ServedReplicas,
+    pub served: ActiveReplicas,
     pub idle: IdleGroups,
     pub store: Arc<dyn NodeStore>,
     pub peer_handler: Option<Arc<dyn PeerHandler>>,
@@ -106,31 +106,31 @@ pub(crate) struct PeerService {
 
 impl PeerService {
     fn caller<T>(&self, request: &Request<T>) -> Result<Identity, Status> {
-        self.identity_headers.check(request.metadata()).map_err(PeerRejection::into_status)
+        self.identity_headers.verify_headers(request.metadata()).map_err(PeerRejection::into_status)
     }
 
     /// Builds a response whose headers carry this node's identity.
     fn signed<T>(&self, caller: Identity, body: T) -> tonic::Response<T> {
         let mut response = tonic::Response::new(body);
-        self.identity_headers.sign(response.metadata_mut(), caller.node);
+        self.identity_headers.attach_identity(response.metadata_mut(), caller.node);
         response
     }
 
-    pub fn shard(number: u32) -> Option<ShardId> {
+    pub fn parse_shard_id(number: u32) -> Option<ShardId> {
         u16::try_from(number).ok().map(ShardId)
     }
 
     /// Returns the local replica of `shard`, unless the requesting node has been excluded from the
     /// cluster.
     pub fn replica_for(&self, from: NodeId, shard: u32) -> Option<Arc<Replica>> {
-        let replica = self.served.get(PeerService::shard(shard)?)?;
+        let replica = self.served.get(PeerService::parse_shard_id(shard)?)?;
         (!self.identity_headers.roster.is_excluded(from)).then_some(replica)
     }
 
     /// Passes a request to its group, which calls `respond` once.
     pub fn handle_request(&self, request: proto::Request, respond: Responder) {
         if let Some(proto::request::Body::Renewals(renewals)) = &request.body {
-            let renewed = proto::answer::Body::Renewed(self.renew(&request, renewals));
+            let renewed = proto::answer::Body::Renewed(self.renew_leases(&request, renewals));
             return respond(proto::Answer { body: Some(renewed), ..self.refusal() });
         }
         let replica = self.replica_for(NodeId(request.from), request.shard);
@@ -141,7 +141,7 @@ impl PeerService {
         // Decode on this thread so that a later request cannot reach the group first.
         let request = match length {
             ..=MAX_INLINE_DECODE_BYTES => wire::decode_request(request),
-            _ => in_place(|| wire::decode_request(request)),
+            _ => run_blocking_in_place(|| wire::decode_request(request)),
         };
         match request {
             Ok(request) => replica.receive(request, respond),
@@ -153,7 +153,7 @@ impl PeerService {
     }
 
     fn refusal(&self) -> proto::Answer {
-        wire::encode_response(Response::Refused, DiskReport::of(&*self.store))
+        wire::encode_response(Response::Refused, DiskReport::from_store(&*self.store))
     }
 
     async fn serve_link(self, mut parcels: Streaming<proto::Parcel>, answers: Answers) {
@@ -273,7 +273,7 @@ impl peer_server::Peer for PeerService {
         &self,
         request: Request<proto::ForwardRequest>,
     ) -> Result<tonic::Response<proto::ForwardReply>, Status> {
-        let stranger = self.identity_headers.check_joining_process(request.metadata());
+        let stranger = self.identity_headers.verify_joining_node(request.metadata());
         let stranger = stranger.map_err(PeerRejection::into_status)?;
         let body =
             self.answer_join_request(stranger.incarnation, request.into_inner().body).await?;

@@ -30,7 +30,7 @@ use tonic::transport::{Channel, Endpoint};
 use tonic::{ConnectError, Request, Response, Status};
 
 use crate::error::{Error, Result};
-use crate::network::diagnosis::{cause_of_refusal, cause_of_status};
+use crate::network::diagnosis::{classify_rejection, classify_status};
 use crate::network::link::{ClientFactory, Link, LinkTimeouts};
 use crate::network::pipe::{self, MessageStream};
 use crate::proto;
@@ -60,7 +60,7 @@ pub(crate) struct IdentityInterceptor {
 
 impl Interceptor for IdentityInterceptor {
     fn call(&mut self, mut request: Request<()>) -> std::result::Result<Request<()>, Status> {
-        self.identity_headers.sign(request.metadata_mut(), self.to);
+        self.identity_headers.attach_identity(request.metadata_mut(), self.to);
         Ok(request)
     }
 }
@@ -71,14 +71,14 @@ impl IdentityInterceptor {
     }
 
     /// Records that the peer has refused a call.
-    pub fn record_refusal(&self, refusal: PeerRejection) {
-        self.identity_headers.roster.record_refusal(self.to, refusal);
+    pub fn record_rejection(&self, refusal: PeerRejection) {
+        self.identity_headers.roster.record_rejection(self.to, refusal);
     }
 
     /// Checks that a response comes from the peer that was called, and returns that peer's
     /// identity.
     pub fn verify(&self, headers: &MetadataMap) -> std::result::Result<Identity, PeerRejection> {
-        let identity = self.identity_headers.check(headers)?;
+        let identity = self.identity_headers.verify_headers(headers)?;
         let meant = self.to == NO_NODE || self.to == identity.node;
         if meant { Ok(identity) } else { Err(PeerRejection::WrongNode) }
     }
@@ -96,7 +96,7 @@ impl TrafficClass {
     /// Returns how long to wait for a keep-alive response.
     fn keep_alive(self, timing: Timing) -> Duration {
         match self {
-            TrafficClass::Light => 2 * timing.lease(),
+            TrafficClass::Light => 2 * timing.lease_duration(),
             TrafficClass::Heavy => Duration::from_millis(timing.snapshot_idle),
         }
     }
@@ -334,7 +334,9 @@ impl Peers {
                 opening_since: Mutex::new(Some(Instant::now())),
             })))
         };
-        let link = |load| Link::start(self.dial(node, address, load), self.signer(node), timeouts);
+        let link = |load| {
+            Link::start(self.dial(node, address, load), self.identity_interceptor(node), timeouts)
+        };
         let urgent = link(TrafficClass::Light);
         let entries = link(TrafficClass::Heavy);
         Ok(Peer { address: address.to_owned(), urgent, entries, bulk: bulk()?, snapshots: bulk()? })
@@ -359,7 +361,7 @@ impl Peers {
             cause: "not available on a simulated network".to_owned(),
         })?;
         let channel = endpoint.connect_with_connector_lazy(connector);
-        let service = InterceptedService::new(channel, self.signer(node));
+        let service = InterceptedService::new(channel, self.identity_interceptor(node));
         Ok(PeerClient::new(service)
             .max_decoding_message_size(MAX_MESSAGE_BYTES)
             .max_encoding_message_size(MAX_MESSAGE_BYTES))
@@ -374,15 +376,19 @@ impl Peers {
         let hello = proto::HelloRequest { padding: vec![0; padding].into() };
         let reply = self.hello_reply(NO_NODE, address, hello).await?;
         let reply = reply.map_err(|status| error_from_status(address, &status))?;
-        Ok(self.signer(NO_NODE).verify(reply.metadata())?)
+        Ok(self.identity_interceptor(NO_NODE).verify(reply.metadata())?)
     }
 
     /// Calls `node` on a new connection. Returns the cause of the failure, or `None` if the call
     /// succeeds.
     pub async fn diagnose(&self, node: NodeId, address: &str) -> Option<UnreachableCause> {
         match self.hello_reply(node, address, proto::HelloRequest::default()).await {
-            Ok(Ok(reply)) => self.signer(node).verify(reply.metadata()).err().map(cause_of_refusal),
-            Ok(Err(status)) => Some(cause_of_status(&status)),
+            Ok(Ok(reply)) => self
+                .identity_interceptor(node)
+                .verify(reply.metadata())
+                .err()
+                .map(classify_rejection),
+            Ok(Err(status)) => Some(classify_status(&status)),
             Err(_) => Some(UnreachableCause::Unknown),
         }
     }
@@ -396,7 +402,7 @@ impl Peers {
         #[cfg(feature = "simulation")]
         if let Some(sim_endpoint) = &self.0.sim_endpoint {
             let mut asked = Request::new(hello);
-            self.0.identity_headers.sign(asked.metadata_mut(), to);
+            self.0.identity_headers.attach_identity(asked.metadata_mut(), to);
             return Ok(sim_endpoint.fetch_identity(address, asked).await.map_err(Box::new));
         }
         let mut client = self.client(to, address, TrafficClass::Light)?;
@@ -410,7 +416,7 @@ impl Peers {
 
     /// Returns a signer that adds this node's identity to requests for `node` and verifies the
     /// responses.
-    pub fn signer(&self, node: NodeId) -> IdentityInterceptor {
+    pub fn identity_interceptor(&self, node: NodeId) -> IdentityInterceptor {
         IdentityInterceptor { identity_headers: Arc::clone(&self.0.identity_headers), to: node }
     }
 
@@ -438,10 +444,11 @@ impl Peers {
 pub(crate) fn error_from_status(address: &str, status: &Status) -> Error {
     let address = address.to_owned();
     let cause = describe_status(status);
-    match PeerRejection::from_status(status).or_else(|| causes(status).find_map(refused_handshake))
+    match PeerRejection::from_status(status)
+        .or_else(|| error_chain(status).find_map(refused_handshake))
     {
         Some(refusal) => Error::Refused(refusal),
-        None if causes(status).any(|cause| cause.is::<ConnectError>()) => {
+        None if error_chain(status).any(|cause| cause.is::<ConnectError>()) => {
             Error::Unreachable { address, cause }
         }
         None => Error::Unanswered { address, cause },
@@ -454,12 +461,14 @@ fn refused_handshake(cause: &(dyn std::error::Error + 'static)) -> Option<PeerRe
 
 /// Formats a status together with its chain of causes, which tonic omits.
 pub(crate) fn describe_status(status: &Status) -> String {
-    causes(status).fold(status.message().to_owned(), |text, cause| {
+    error_chain(status).fold(status.message().to_owned(), |text, cause| {
         let cause = cause.to_string();
         if text.contains(&cause) { text } else { format!("{text}: {cause}") }
     })
 }
 
-pub(crate) fn causes(status: &Status) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {
+pub(crate) fn error_chain(
+    status: &Status,
+) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {
     std::iter::successors(std::error::Error::source(status), |cause| cause.source())
 }

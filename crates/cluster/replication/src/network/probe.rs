@@ -21,7 +21,7 @@ use tonic::codegen::http::Uri;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::error::Error;
-use crate::network::diagnosis::no_cluster_status;
+use crate::network::diagnosis::not_in_cluster_status;
 use crate::node::{SHUTDOWN_TIMEOUT, serve};
 use crate::proto::{self, peer_server};
 use crate::raft::timing::Timing;
@@ -53,10 +53,11 @@ impl ProbeListener {
     ) -> BoxFuture<'static, Result<ProbeListener, Error>> {
         Box::pin(async move {
             let unusable = |cause: String| Error::Listen { address: listen.to_string(), cause };
-            let tls = Tls::or_random_key(tls).map_err(|error| unusable(error.to_string()))?;
+            let tls =
+                Tls::configured_or_ephemeral(tls).map_err(|error| unusable(error.to_string()))?;
             let socket = TcpListener::bind(listen).await;
             let socket = socket.map_err(|error| unusable(error.to_string()))?;
-            let identity_headers = IdentityHeaders::for_joining_process(incarnation);
+            let identity_headers = IdentityHeaders::for_joining_node(incarnation);
             let (stop, stopping) = watch::channel(false);
             let service = UnjoinedService { identity_headers, answer };
             let server =
@@ -85,7 +86,7 @@ struct UnjoinedService {
 }
 
 fn no_node<T>() -> Result<T, Status> {
-    Err(no_cluster_status())
+    Err(not_in_cluster_status())
 }
 
 #[tonic::async_trait]
@@ -134,11 +135,11 @@ impl peer_server::Peer for UnjoinedService {
         request: Request<proto::ForwardRequest>,
     ) -> Result<Response<proto::ForwardReply>, Status> {
         self.identity_headers
-            .check_joining_process(request.metadata())
+            .verify_joining_node(request.metadata())
             .map_err(PeerRejection::into_status)?;
         let body = (self.answer)(request.into_inner().body);
         let mut response = Response::new(proto::ForwardReply { body });
-        self.identity_headers.sign(response.metadata_mut(), NO_NODE);
+        self.identity_headers.attach_identity(response.metadata_mut(), NO_NODE);
         Ok(response)
     }
 }

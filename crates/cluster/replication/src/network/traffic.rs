@@ -4,12 +4,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Byte counts for Raft requests and snapshots, excluding responses and transport framing.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Traffic {
+pub struct TrafficStats {
     pub received: u64,
     pub sent: u64,
 }
 
-/// Accumulates the [`Traffic`] of all groups of a node until it is taken.
+/// Accumulates the [`TrafficStats`] of all groups of a node until it is taken.
 #[derive(Debug, Default)]
 pub(crate) struct TrafficCounter {
     received: AtomicU64,
@@ -26,8 +26,8 @@ impl TrafficCounter {
     }
 
     /// Returns the traffic since the previous call.
-    pub fn take(&self) -> Traffic {
-        Traffic {
+    pub fn take(&self) -> TrafficStats {
+        TrafficStats {
             received: self.received.swap(0, Ordering::Relaxed),
             sent: self.sent.swap(0, Ordering::Relaxed),
         }

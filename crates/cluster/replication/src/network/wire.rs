@@ -35,7 +35,7 @@ pub(crate) enum MalformedMessage {
     #[error("a chunk cannot be decompressed")]
     Compression,
     #[error(transparent)]
-    Effects(#[from] effects::MalformedEffects),
+    Effects(#[from] effects::MalformedWriteBatch),
     #[error(transparent)]
     Config(#[from] membership::MalformedMembership),
 }
@@ -240,16 +240,16 @@ pub(crate) fn decode_backlog(backlog: proto::Backlog) -> Backlog {
 
 /// Decodes the disk status from a follower's response. If the follower does not report its free
 /// space, the space is treated as unlimited.
-pub(crate) fn to_disk_report(answer: &proto::Answer) -> DiskReport {
+pub(crate) fn decode_disk_report(answer: &proto::Answer) -> DiskReport {
     DiskReport {
-        fullness: decode_fullness(answer),
+        fullness: decode_disk_fullness(answer),
         room_for_growth: answer.room_for_growth.unwrap_or(u64::MAX),
         room_for_removes: answer.room_for_removes.unwrap_or(u64::MAX),
     }
 }
 
 /// Decodes the disk fullness that a follower reports in its response.
-pub(crate) fn decode_fullness(answer: &proto::Answer) -> DiskFullness {
+pub(crate) fn decode_disk_fullness(answer: &proto::Answer) -> DiskFullness {
     match answer.fullness {
         0 => DiskFullness::Ample,
         1 => DiskFullness::Nearly,
@@ -360,7 +360,7 @@ mod tests {
                 room_for_removes: 9,
             };
             let sent = encode_response(before, disk);
-            assert_eq!((decode_response(&sent), to_disk_report(&sent)), (before, disk));
+            assert_eq!((decode_response(&sent), decode_disk_report(&sent)), (before, disk));
         }
     }
 

@@ -34,7 +34,7 @@ const FUTILE_WAIT: Duration = Duration::from_millis(500);
 /// The number of bytes of pending entries that fit into even the smallest disk space reserve. Up to
 /// this total, writes are accepted or rejected based only on
 /// [`DiskFullness`](aryavarth::DiskFullness).
-pub(crate) const SMALL_ENTRIES: u64 = 32 << 10;
+pub(crate) const SMALL_ENTRIES_MAX_BYTES: u64 = 32 << 10;
 /// Approximate size of a record's header, deadline and padding, in bytes.
 const RECORD_OVERHEAD: u64 = 40;
 /// Approximate size of the record that begins an entry, in bytes.
@@ -50,7 +50,7 @@ pub(crate) fn stored_size(batch: &WriteBatch) -> u64 {
 /// Returns the extra disk space that a leader requires before it accepts `bytes` of entries. This
 /// margin covers errors in the followers' estimated free space and any small entries that are
 /// proposed next.
-pub(crate) fn margin(bytes: u64) -> u64 {
+pub(crate) fn disk_space_margin(bytes: u64) -> u64 {
     bytes / 4
 }
 
@@ -62,7 +62,7 @@ pub(crate) struct PendingBytes(Arc<Mutex<Totals>>);
 #[derive(Clone, Copy, Debug, Default)]
 struct Totals {
     all: u64,
-    /// The number of pending bytes that belong to proposals larger than [`SMALL_ENTRIES`].
+    /// The number of pending bytes that belong to proposals larger than [`SMALL_ENTRIES_MAX_BYTES`].
     large: u64,
 }
 
@@ -83,7 +83,7 @@ impl Drop for SpaceReservation {
 }
 
 /// Decides whether a replica has enough disk space to accept new log entries.
-pub(crate) struct Admission {
+pub(crate) struct DiskSpaceAdmission {
     pending: PendingBytes,
     /// When this follower first and most recently deferred entries since it ran short of disk
     /// space.
@@ -93,9 +93,9 @@ pub(crate) struct Admission {
     no_wait_until: Mutex<Option<BootInstant>>,
 }
 
-impl Admission {
-    pub fn new(pending: &PendingBytes) -> Admission {
-        Admission {
+impl DiskSpaceAdmission {
+    pub fn new(pending: &PendingBytes) -> DiskSpaceAdmission {
+        DiskSpaceAdmission {
             pending: pending.clone(),
             deferrals: Mutex::new(None),
             no_wait_until: Mutex::new(None),
@@ -114,12 +114,12 @@ impl Admission {
     ///
     /// A pending entry that has already reached a disk is counted twice there. To keep this from
     /// rejecting small writes, large pending proposals are left out of the total as long as the
-    /// small writes fit within the large ones' [`margin`].
-    pub fn reserve_proposal(&self, bytes: u64) -> (SpaceReservation, u64) {
-        let is_large = bytes > SMALL_ENTRIES;
+    /// small writes fit within the large ones' [`disk_space_margin`].
+    pub fn reserve_proposal_space(&self, bytes: u64) -> (SpaceReservation, u64) {
+        let is_large = bytes > SMALL_ENTRIES_MAX_BYTES;
         let (reservation, totals) = self.reserve(bytes, if is_large { bytes } else { 0 });
         let others = totals.all - totals.large;
-        let fits_margin = !is_large && others <= margin(totals.large);
+        let fits_margin = !is_large && others <= disk_space_margin(totals.large);
         (reservation, if fits_margin { others } else { totals.all })
     }
 
@@ -128,7 +128,12 @@ impl Admission {
     ///
     /// After a long unsuccessful wait, the next call does not wait. The caller may retry with a
     /// smaller batch, and two long waits in a row would be reported as a stall.
-    pub fn await_room(&self, store: &dyn NodeStore, claim: SpaceClaim, bytes: u64) -> bool {
+    pub fn wait_for_disk_space(
+        &self,
+        store: &dyn NodeStore,
+        claim: SpaceClaim,
+        bytes: u64,
+    ) -> bool {
         let began = BootInstant::now();
         if self.no_wait_until.lock().is_some_and(|until| began < until) {
             return false;
@@ -160,7 +165,7 @@ impl Admission {
         let room = store.room();
         // If the disk will still be full after compaction, deferring would only hide that, and
         // placement would count this replica as a sound copy.
-        let is_futile = room.after_compaction(SpaceClaim::Growth) == 0;
+        let is_futile = room.available_after_compaction(SpaceClaim::Growth) == 0;
         if needed <= room.now(SpaceClaim::Remove) || is_futile {
             *self.deferrals.lock() = None;
             return Some(reservation);
@@ -187,19 +192,19 @@ mod tests {
 
     #[test]
     fn small_proposals_ignore_a_large_one_until_they_exceed_its_margin() {
-        let admission = Admission::new(&PendingBytes::default());
-        let large = admission.reserve_proposal(100_000);
-        let small = admission.reserve_proposal(20_000);
+        let admission = DiskSpaceAdmission::new(&PendingBytes::default());
+        let large = admission.reserve_proposal_space(100_000);
+        let small = admission.reserve_proposal_space(20_000);
         assert_eq!((large.1, small.1), (100_000, 20_000));
-        assert_eq!(admission.reserve_proposal(10_000).1, 130_000);
-        assert_eq!(admission.reserve_proposal(100_000).1, 220_000);
+        assert_eq!(admission.reserve_proposal_space(10_000).1, 130_000);
+        assert_eq!(admission.reserve_proposal_space(100_000).1, 220_000);
         drop((large, small));
-        assert_eq!(admission.reserve_proposal(1).1, 1);
+        assert_eq!(admission.reserve_proposal_space(1).1, 1);
     }
 
     #[test]
     fn each_shortage_gets_the_full_time_for_compaction() {
-        let admission = Admission::new(&PendingBytes::default());
+        let admission = DiskSpaceAdmission::new(&PendingBytes::default());
         let start = BootInstant::now();
         let defers = |second| admission.defers_at(start + Duration::from_secs(second));
         assert!(defers(0));

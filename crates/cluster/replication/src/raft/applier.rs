@@ -16,7 +16,7 @@ use crate::entry_log::EntryIndex;
 use crate::error::Result;
 use crate::raft::delays;
 use crate::raft::group::Group;
-use crate::raft::marks::ExpectedMarks;
+use crate::raft::marks::PendingBarriers;
 use crate::raft::replica::{HaltOnDrop, Replica};
 use crate::raft::state::ReplicaState;
 use crate::raft::stepping_down::step_down;
@@ -77,17 +77,25 @@ async fn run(replica: &Arc<Replica>) -> Result<()> {
 fn is_late_leader(state: &ReplicaState, timing: Timing) -> bool {
     state.raft.role() == Role::Leader
         && !state.raft.is_ready()
-        && delays::excessive_lag(Duration::ZERO, state.backlog.estimate(BootInstant::now()), timing)
-            .is_some()
+        && delays::lag_if_over_limit(
+            Duration::ZERO,
+            state.backlog.estimate(BootInstant::now()),
+            timing,
+        )
+        .is_some()
 }
 
 /// Returns the range of entries to apply next, and the number of write operations in them.
-fn begin_step(state: &mut ReplicaState, marks: &ExpectedMarks) -> Option<(Range<EntryIndex>, u64)> {
+fn begin_step(
+    state: &mut ReplicaState,
+    marks: &PendingBarriers,
+) -> Option<(Range<EntryIndex>, u64)> {
     let start = state.raft.last_applied().map_or(0, |applied| applied.index.0 + 1);
     let end = (state.to_apply?.index.0 + 1).min(start + MAX_ENTRIES_PER_STEP);
     let end = marks.limit_apply_range(EntryIndex(start), EntryIndex(end)).0;
     (start < end).then(|| {
-        let (last, effects) = state.backlog.begin_step(EntryIndex(end - 1), BootInstant::now());
+        let (last, effects) =
+            state.backlog.begin_apply_step(EntryIndex(end - 1), BootInstant::now());
         (EntryIndex(start)..last.next(), effects)
     })
 }

@@ -83,7 +83,7 @@ struct IncomingSnapshot {
 /// last chunk or because the group has stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the replica's log is past the snapshot")]
-pub(crate) struct SnapshotOvertaken;
+pub(crate) struct SnapshotSuperseded;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("another snapshot is being received")]
@@ -327,17 +327,17 @@ impl SnapshotPermit {
 
     /// Acquires the right to write one snapshot chunk. Hold the returned guard until the chunk has
     /// been written.
-    pub async fn lock_for_chunk(&self) -> std::result::Result<LogWriteGuard, SnapshotOvertaken> {
+    pub async fn lock_for_chunk(&self) -> std::result::Result<LogWriteGuard, SnapshotSuperseded> {
         let writing = Arc::clone(&self.gate.writing).lock_owned().await;
         if self.is_overtaken() {
-            Err(SnapshotOvertaken)
+            Err(SnapshotSuperseded)
         } else {
             Ok(LogWriteGuard { _lock: writing })
         }
     }
 
     /// Waits until the snapshot is superseded and must be aborted.
-    pub async fn wait_until_overtaken(&self) {
+    pub async fn wait_until_superseded(&self) {
         while !self.is_overtaken() {
             self.gate.overtaken_signal.notified().await;
         }
@@ -414,7 +414,7 @@ mod tests {
         drop(coming.await);
         assert!(permit.lock_for_chunk().await.is_ok(), "what it covers does not overtake it");
         drop(gate.begin_append(EntryIndex(7)).await);
-        assert_eq!(permit.lock_for_chunk().await.unwrap_err(), SnapshotOvertaken);
+        assert_eq!(permit.lock_for_chunk().await.unwrap_err(), SnapshotSuperseded);
         drop(permit);
         assert!(gate.lock_records().is_some());
     }
@@ -463,9 +463,9 @@ mod tests {
             log.append(&[NewEntry { id: EntryId::new(1, index), payload }]).unwrap();
         }
         log.apply(EntryIndex(0)).unwrap();
-        store.exceed_memory();
+        store.simulate_memory_pressure();
         gate.apply(&log, EntryIndex(1), batch.len()).await.unwrap();
-        assert_eq!((applied(&log), store.cold_reads_of_this_thread()), (Some(1), 0));
+        assert_eq!((applied(&log), store.thread_cold_read_count()), (Some(1), 0));
     }
 
     #[tokio::test]
@@ -490,7 +490,7 @@ mod tests {
     async fn a_later_leader_replaces_the_snapshot_of_an_earlier_one() {
         let gate = Arc::new(ApplyGate::default());
         let permit = gate.begin_snapshot(Term(2), EntryIndex(2)).await.unwrap();
-        let mut outdated = Box::pin(permit.wait_until_overtaken());
+        let mut outdated = Box::pin(permit.wait_until_superseded());
         assert!(tokio::time::timeout(SHORT, &mut outdated).await.is_err());
         assert!(gate.begin_snapshot(Term(2), EntryIndex(2)).await.is_err());
         assert!(tokio::time::timeout(SHORT, &mut outdated).await.is_err());

@@ -103,7 +103,11 @@ impl BacklogMeter {
 
     /// Starts an apply step that extends at most to `last`, and may stop earlier to keep the
     /// estimate current. Returns the step's last entry and its number of write operations.
-    pub fn begin_step(&mut self, mut last: EntryIndex, now: BootInstant) -> (EntryIndex, u64) {
+    pub fn begin_apply_step(
+        &mut self,
+        mut last: EntryIndex,
+        now: BootInstant,
+    ) -> (EntryIndex, u64) {
         let most = self.effects_in_sample_time().clamp(SAMPLE_EFFECTS, MAX_STEP);
         let mut effects = 0;
         for entry in self.entries.iter().take_while(move |entry| entry.index <= last) {
@@ -118,7 +122,7 @@ impl BacklogMeter {
         (last, effects)
     }
 
-    pub fn end_step(&mut self, last: EntryIndex, now: BootInstant) {
+    pub fn end_apply_step(&mut self, last: EntryIndex, now: BootInstant) {
         let applied = self.entries.partition_point(|entry| entry.index <= last);
         let step = Sample {
             effects: self.entries.drain(..applied).map(|entry| entry.effects).sum(),
@@ -185,9 +189,9 @@ mod tests {
         let entry = |index| Entry { id: EntryId::new(1, index), payload: payload.clone() };
         meter.push(&(0..12).map(entry).collect::<Vec<_>>(), now);
         for (committed, last, seconds) in [(0, 0, None), (11, 1, Some(10))] {
-            assert_eq!(meter.begin_step(EntryIndex(committed), now), (EntryIndex(last), 200));
+            assert_eq!(meter.begin_apply_step(EntryIndex(committed), now), (EntryIndex(last), 200));
             now = now + Duration::from_secs(1);
-            meter.end_step(EntryIndex(last), now);
+            meter.end_apply_step(EntryIndex(last), now);
             assert_eq!(meter.estimate(now).map(|it| it.time.as_secs()), seconds);
         }
         meter.truncate_after(Some(EntryIndex(1)));
@@ -205,9 +209,9 @@ mod tests {
             }
             meter.push_entry(EntryIndex(3), 300, now);
             for (index, (_, millis)) in (0..).zip(steps) {
-                meter.begin_step(EntryIndex(index), now);
+                meter.begin_apply_step(EntryIndex(index), now);
                 now = now + Duration::from_millis(millis);
-                meter.end_step(EntryIndex(index), now);
+                meter.end_apply_step(EntryIndex(index), now);
             }
             assert_eq!(meter.estimate(now).map(|it| it.time.as_secs()), Some(9));
         }
@@ -219,9 +223,9 @@ mod tests {
         let mut now = BootInstant::now();
         for (index, micros, is_slow) in [(0, 200_000, false), (1, 200_000, true), (2, 5, false)] {
             meter.push_entry(EntryIndex(index), 1, now);
-            meter.begin_step(EntryIndex(index), now);
+            meter.begin_apply_step(EntryIndex(index), now);
             now = now + Duration::from_micros(micros);
-            meter.end_step(EntryIndex(index), now);
+            meter.end_apply_step(EntryIndex(index), now);
             assert_eq!(meter.estimate(now).is_some(), is_slow);
         }
     }

@@ -37,7 +37,7 @@ const SATURATION: Timeout = Timeout::from_secs(1);
 
 /// Returns a replica's total lag if it exceeds the limit. `to_store` is the time that the replica
 /// needs to store the committed entries.
-pub(crate) fn excessive_lag(
+pub(crate) fn lag_if_over_limit(
     to_store: Duration,
     backlog: Option<Backlog>,
     timing: Timing,
@@ -87,11 +87,11 @@ pub(crate) struct ReplicationLag {
 }
 
 impl ReplicationLag {
-    pub fn expect_own_stop(&mut self) {
+    pub fn mark_shutting_down(&mut self) {
         self.own_stop = true;
     }
 
-    pub fn expects_own_stop(&self) -> bool {
+    pub fn is_shutting_down(&self) -> bool {
         self.own_stop
     }
 
@@ -173,8 +173,13 @@ impl ReplicationLag {
     }
 
     /// Returns the lag of follower `node` if it exceeds the limit and this node is the leader.
-    pub fn excessive_lag_of(&self, raft: &Raft, node: NodeId, timing: Timing) -> Option<Duration> {
-        excessive_lag(self.time_to_store(node), self.backlogs.get(&node).copied(), timing)
+    pub fn follower_lag_if_over_limit(
+        &self,
+        raft: &Raft,
+        node: NodeId,
+        timing: Timing,
+    ) -> Option<Duration> {
+        lag_if_over_limit(self.time_to_store(node), self.backlogs.get(&node).copied(), timing)
             .filter(|_| self.is_current(raft))
     }
 

@@ -21,12 +21,12 @@ pub(crate) struct DiskReport {
 }
 
 impl DiskReport {
-    pub fn of(store: &dyn NodeStore) -> DiskReport {
+    pub fn from_store(store: &dyn NodeStore) -> DiskReport {
         let room = store.room();
         DiskReport {
             fullness: store.fullness(),
-            room_for_growth: room.after_compaction(SpaceClaim::Growth),
-            room_for_removes: room.after_compaction(SpaceClaim::Remove),
+            room_for_growth: room.available_after_compaction(SpaceClaim::Growth),
+            room_for_removes: room.available_after_compaction(SpaceClaim::Remove),
         }
     }
 
@@ -38,11 +38,11 @@ impl DiskReport {
 /// The disk fullness that each follower last reported, with the send time of the request that it
 /// responded to.
 #[derive(Debug, Default)]
-pub(crate) struct DiskSpace(BTreeMap<NodeId, (BootInstant, DiskReport)>);
+pub(crate) struct FollowerDiskReports(BTreeMap<NodeId, (BootInstant, DiskReport)>);
 
-impl DiskSpace {
+impl FollowerDiskReports {
     /// Records the disk fullness that `node` reported in response to a request sent at `sent`.
-    pub fn record_fullness(&mut self, node: NodeId, sent: BootInstant, report: DiskReport) {
+    pub fn record_disk_report(&mut self, node: NodeId, sent: BootInstant, report: DiskReport) {
         let newest = self.0.entry(node).or_insert((sent, report));
         if newest.0 <= sent {
             *newest = (sent, report);
@@ -50,7 +50,7 @@ impl DiskSpace {
     }
 
     /// Returns how many bytes of entries `follower` can store after compaction, if it has answered.
-    pub fn room_of(&self, follower: NodeId) -> Option<u64> {
+    pub fn follower_available_bytes(&self, follower: NodeId) -> Option<u64> {
         self.0.get(&follower).map(|(_, report)| report.room_for_removes)
     }
 
@@ -59,7 +59,7 @@ impl DiskSpace {
     ///
     /// Only nodes that have responded after `since` are considered. If they do not form a majority,
     /// the smallest amount that any of them reported is used.
-    pub fn room(
+    pub fn quorum_available_bytes(
         &self,
         voters: &[BTreeSet<NodeId>],
         leader: (NodeId, DiskReport),
@@ -103,7 +103,7 @@ impl DiskSpace {
     /// Disks of equal size fill up at about the same time. If one disk is full and no other has
     /// much space left, the group is therefore considered full too. Otherwise, that replica would
     /// fall behind permanently.
-    pub fn fullness(
+    pub fn group_disk_fullness(
         &self,
         voters: &[BTreeSet<NodeId>],
         leader: (NodeId, DiskFullness),
@@ -143,13 +143,17 @@ mod tests {
         let later = start + Duration::from_secs(5);
         let voters = [BTreeSet::from([1, 2, 3].map(NodeId))];
         let leader = (NodeId(1), report(DiskFullness::Ample, 300));
-        let mut disks = DiskSpace::default();
-        assert_eq!(disks.room(&voters, leader, start, SpaceClaim::Growth), 300);
-        disks.record_fullness(NodeId(2), start, report(DiskFullness::Ample, 200));
-        disks.record_fullness(NodeId(3), later, report(DiskFullness::Ample, 100));
-        assert_eq!(disks.room(&voters, leader, start, SpaceClaim::Growth), 200);
-        assert_eq!(disks.room(&voters, leader, start, SpaceClaim::Remove), 205);
-        assert_eq!(disks.room(&voters, leader, later, SpaceClaim::Growth), 100, "node 2 is silent");
+        let mut disks = FollowerDiskReports::default();
+        assert_eq!(disks.quorum_available_bytes(&voters, leader, start, SpaceClaim::Growth), 300);
+        disks.record_disk_report(NodeId(2), start, report(DiskFullness::Ample, 200));
+        disks.record_disk_report(NodeId(3), later, report(DiskFullness::Ample, 100));
+        assert_eq!(disks.quorum_available_bytes(&voters, leader, start, SpaceClaim::Growth), 200);
+        assert_eq!(disks.quorum_available_bytes(&voters, leader, start, SpaceClaim::Remove), 205);
+        assert_eq!(
+            disks.quorum_available_bytes(&voters, leader, later, SpaceClaim::Growth),
+            100,
+            "node 2 is silent"
+        );
     }
 
     #[test]
@@ -157,10 +161,14 @@ mod tests {
         use DiskFullness::{Ample, Backlogged, Full, Nearly, Tight};
         let start = BootInstant::now();
         let of_group = |own, others: [DiskFullness; 2]| {
-            let mut disks = DiskSpace::default();
-            disks.record_fullness(NodeId(2), start, report(others[0], 0));
-            disks.record_fullness(NodeId(3), start, report(others[1], 0));
-            disks.fullness(&[BTreeSet::from([1, 2, 3].map(NodeId))], (NodeId(1), own), start)
+            let mut disks = FollowerDiskReports::default();
+            disks.record_disk_report(NodeId(2), start, report(others[0], 0));
+            disks.record_disk_report(NodeId(3), start, report(others[1], 0));
+            disks.group_disk_fullness(
+                &[BTreeSet::from([1, 2, 3].map(NodeId))],
+                (NodeId(1), own),
+                start,
+            )
         };
         assert_eq!(of_group(Ample, [Ample, Ample]), Ample);
         assert_eq!(of_group(Nearly, [Nearly, Nearly]), Ample);
@@ -169,18 +177,18 @@ mod tests {
         assert_eq!(of_group(Ample, [Tight, Full]), Full);
         assert_eq!(of_group(Nearly, [Nearly, Tight]), Tight, "the others are about to be full");
         assert_eq!(of_group(Tight, [Backlogged, Full]), Backlogged);
-        let mut disks = DiskSpace::default();
+        let mut disks = FollowerDiskReports::default();
         let three = [BTreeSet::from([1, 2, 3].map(NodeId))];
         assert_eq!(
-            disks.fullness(&three, (NodeId(1), Ample), start),
+            disks.group_disk_fullness(&three, (NodeId(1), Ample), start),
             Ample,
             "no follower has answered yet"
         );
-        disks.record_fullness(NodeId(2), start, report(Ample, 0));
-        disks.record_fullness(NodeId(3), start + Duration::from_secs(9), report(Full, 0));
+        disks.record_disk_report(NodeId(2), start, report(Ample, 0));
+        disks.record_disk_report(NodeId(3), start + Duration::from_secs(9), report(Full, 0));
         let later = start + Duration::from_secs(5);
         assert_eq!(
-            disks.fullness(&three, (NodeId(1), Ample), later),
+            disks.group_disk_fullness(&three, (NodeId(1), Ample), later),
             Full,
             "node 2 is silent, and node 3 full"
         );

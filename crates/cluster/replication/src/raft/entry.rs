@@ -36,7 +36,7 @@ pub(crate) fn approximate_size(entry: &Entry) -> u64 {
     }
 }
 
-pub(crate) fn from_log(logged: LoggedEntry) -> Result<Entry, MalformedMembership> {
+pub(crate) fn decode_logged_entry(logged: LoggedEntry) -> Result<Entry, MalformedMembership> {
     let payload = match logged.payload {
         LoggedPayload::NoOp => Payload::NoOp,
         LoggedPayload::Effects(batch) => Payload::Data(Arc::new(batch)),

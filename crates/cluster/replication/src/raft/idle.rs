@@ -58,7 +58,7 @@ impl IdleGroups {
     }
 
     /// Brings the state of an idle replica up to date.
-    pub fn update(&self, shard: ShardId, state: &mut ReplicaState) {
+    pub fn refresh_replica_state(&self, shard: ShardId, state: &mut ReplicaState) {
         if state.is_idle {
             self.0.lock().update(shard, state);
         }
@@ -92,7 +92,7 @@ impl IdleGroups {
         let Table { groups, period, disks } = &mut *self.0.lock();
         let mut due = DueRenewals::new();
         for (shard, (idle, _)) in groups {
-            for contact in idle.contacts() {
+            for contact in idle.follower_contacts() {
                 due.entry(contact.node).or_default().push((*shard, idle.last_entry_id()));
                 if contact.seen_at.is_some_and(|at| notable.contains(&now.0.saturating_sub(at.0))) {
                     period.0 += 1;
@@ -103,10 +103,10 @@ impl IdleGroups {
         due
     }
 
-    /// Calls [`IdleMember::renew`] for `shard`. Returns false if the replica is not idle or rejects
+    /// Calls [`IdleMember::renew_lease`] for `shard`. Returns false if the replica is not idle or rejects
     /// the renewal.
-    pub fn renew(&self, shard: ShardId, renewal: LeaseRenewal, now: Time) -> bool {
-        self.0.lock().groups.get_mut(&shard).is_some_and(|(idle, _)| idle.renew(renewal, now))
+    pub fn renew_lease(&self, shard: ShardId, renewal: LeaseRenewal, now: Time) -> bool {
+        self.0.lock().groups.get_mut(&shard).is_some_and(|(idle, _)| idle.renew_lease(renewal, now))
     }
 
     /// Calls [`IdleMember::record_renewal_ack`] for a shard and publishes the extended lease.
@@ -125,7 +125,7 @@ impl IdleGroups {
         stays
     }
 
-    pub fn record_fullness(&self, node: NodeId, report: DiskReport) {
+    pub fn record_disk_report(&self, node: NodeId, report: DiskReport) {
         self.0.lock().disks.insert(node, report);
     }
 
@@ -141,9 +141,9 @@ impl Table {
     fn update(&self, shard: ShardId, state: &mut ReplicaState) {
         let (idle, _) = &self.groups[&shard];
         state.raft.merge_idle_state(idle);
-        for contact in idle.contacts() {
+        for contact in idle.follower_contacts() {
             if let Some((sent, report)) = contact.promised_at.zip(self.disks.get(&contact.node)) {
-                state.disk_space.record_fullness(contact.node, sent.into(), *report);
+                state.disk_space.record_disk_report(contact.node, sent.into(), *report);
             }
         }
     }

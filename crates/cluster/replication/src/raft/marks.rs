@@ -22,9 +22,9 @@ use crate::raft::replica::Replica;
 
 /// A random identifier for a no-op log entry at which replicas pause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LogMark(pub u64);
+pub struct LogBarrier(pub u64);
 
-impl LogMark {
+impl LogBarrier {
     /// Returns the write batch for the mark's log entry, which deletes a key that never exists.
     pub fn to_write_batch(self) -> Arc<WriteBatch> {
         let mut effects = WriteBatch::new();
@@ -39,7 +39,7 @@ impl LogMark {
 
 /// The marker entries at which a replica has been asked to pause.
 #[derive(Default)]
-pub(crate) struct ExpectedMarks(Mutex<Vec<Expected>>);
+pub(crate) struct PendingBarriers(Mutex<Vec<Expected>>);
 
 struct Expected {
     key: Vec<u8>,
@@ -49,7 +49,7 @@ struct Expected {
     reached: oneshot::Sender<(EntryIndex, RecordsLock)>,
 }
 
-impl ExpectedMarks {
+impl PendingBarriers {
     pub fn record_appended(&self, entries: &[Entry]) {
         let mut all = self.0.lock();
         all.retain(|expected| !expected.reached.is_closed());
@@ -91,7 +91,10 @@ impl Group {
     ///
     /// The returned channel yields the entry's index and a lock that keeps later entries from being
     /// applied. It may never yield a value.
-    pub fn expect_mark(&self, mark: LogMark) -> oneshot::Receiver<(EntryIndex, RecordsLock)> {
+    pub fn register_barrier(
+        &self,
+        mark: LogBarrier,
+    ) -> oneshot::Receiver<(EntryIndex, RecordsLock)> {
         let (reached, receiver) = oneshot::channel();
         self.replica().marks.0.lock().push(Expected { key: mark.key(), entry: None, reached });
         receiver

@@ -23,14 +23,14 @@ impl FirstNeededIndex {
 
     pub fn first_needed_index(&self, raft: &Raft) -> EntryIndex {
         EntryIndex(
-            first_needed_by_followers(raft).unwrap_or_else(|| self.0.load(Ordering::Relaxed)),
+            min_index_needed_by_followers(raft).unwrap_or_else(|| self.0.load(Ordering::Relaxed)),
         )
     }
 }
 
 /// Computes the oldest log index that a follower may still need. Returns `None` if this node is not
 /// the leader.
-pub(crate) fn first_needed_by_followers(raft: &Raft) -> Option<u64> {
+pub(crate) fn min_index_needed_by_followers(raft: &Raft) -> Option<u64> {
     raft.leader().filter(|leader| *leader == raft.node())?;
     let after = |id: Option<EntryId>| id.map_or(0, |id| id.index.0 + 1);
     let followers = raft.members().addresses().keys().filter(|node| **node != raft.node());

@@ -26,7 +26,7 @@ pub(crate) fn rejection_for_request(
         return rejection_for_term(pledge, request.term);
     };
     let given = vote::decode(&pledge.vote).unwrap_or_default();
-    if !given.allows(request.term, request.from) {
+    if !given.can_vote_for(request.term, request.from) {
         return Some(Response::Outdated(given.term));
     }
     (last < pledge.last).then_some(Response::Refused)

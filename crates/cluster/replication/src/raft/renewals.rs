@@ -9,7 +9,7 @@ use std::time::Duration;
 use aryavarth_raft::{LeaseRenewal, Time};
 
 use crate::entry_log::{EntryId, ShardId};
-use crate::network::listener::{PeerService, ServedReplicas};
+use crate::network::listener::{ActiveReplicas, PeerService};
 use crate::network::wire;
 use crate::proto::{self, answer, request};
 use crate::raft::idle::IdleGroups;
@@ -29,12 +29,12 @@ const NOTABLE_LEASES: u32 = 8;
 pub(crate) struct LeaseRenewer {
     node: NodeId,
     pub timing: Timing,
-    pub served: ServedReplicas,
+    pub served: ActiveReplicas,
     pub idle: IdleGroups,
 }
 
 impl LeaseRenewer {
-    pub fn new(context: &NodeContext, served: &ServedReplicas) -> LeaseRenewer {
+    pub fn new(context: &NodeContext, served: &ActiveReplicas) -> LeaseRenewer {
         let node = context.node;
         let timing = context.timing;
         LeaseRenewer { node, timing, served: served.clone(), idle: context.idle.clone() }
@@ -42,7 +42,7 @@ impl LeaseRenewer {
 
     pub fn send_all(&self) {
         let sent = Time::from(BootInstant::now());
-        let lease = self.timing.lease();
+        let lease = self.timing.lease_duration();
         for (to, due) in self.idle.due_renewals(sent, lease / 2..lease * NOTABLE_LEASES) {
             let peer = due.iter().find_map(|(shard, _)| self.served.get(*shard)?.peer(to));
             let Some(peer) = peer else { continue };
@@ -67,7 +67,7 @@ impl LeaseRenewer {
         };
         proto::Request {
             from: self.node.0,
-            lease_ms: self.timing.lease().as_millis() as u32,
+            lease_ms: self.timing.lease_duration().as_millis() as u32,
             body: Some(request::Body::Renewals(renewals)),
             ..proto::Request::default()
         }
@@ -82,7 +82,7 @@ impl LeaseRenewer {
     ) {
         let accepted = if let Some(answer::Body::Renewed(bits)) = answer.body { bits } else { 0 };
         let now = BootInstant::now().into();
-        self.idle.record_fullness(from, wire::to_disk_report(answer));
+        self.idle.record_disk_report(from, wire::decode_disk_report(answer));
         for (place, &(shard, last)) in groups.iter().enumerate() {
             let is_accepted = accepted & (1 << place) != 0;
             if is_accepted && self.idle.record_renewal_ack((shard, last), from, sent, now) {
@@ -99,7 +99,7 @@ impl LeaseRenewer {
 
 impl PeerService {
     /// Processes a batch of lease renewals and returns a bitmask of those that were accepted.
-    pub fn renew(&self, request: &proto::Request, renewals: &proto::Renewals) -> u64 {
+    pub fn renew_leases(&self, request: &proto::Request, renewals: &proto::Renewals) -> u64 {
         let leader = NodeId(request.from);
         let lease = Duration::from_millis(request.lease_ms.into());
         if self.identity_headers.roster.is_excluded(leader) {
@@ -108,8 +108,8 @@ impl PeerService {
         let now = BootInstant::now().into();
         let accepts = |((shard, term), index): ((&u32, &u64), &u64)| {
             let renewal = LeaseRenewal { leader, lease, last: EntryId::new(*term, *index) };
-            PeerService::shard(*shard).is_some_and(|shard| {
-                self.idle.renew(shard, renewal, now)
+            PeerService::parse_shard_id(*shard).is_some_and(|shard| {
+                self.idle.renew_lease(shard, renewal, now)
                     || self
                         .served
                         .get(shard)

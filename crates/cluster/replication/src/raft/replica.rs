@@ -26,19 +26,19 @@ use crate::network::traffic::TrafficCounter;
 use crate::network::wire;
 use crate::node::NodeConfig;
 use crate::proto;
-use crate::raft::admission::{Admission, PendingBytes};
+use crate::raft::admission::{DiskSpaceAdmission, PendingBytes};
 use crate::raft::apply_gate::ApplyGate;
 use crate::raft::delays::FollowerFeedback;
 use crate::raft::disk_space::DiskReport;
 use crate::raft::entry::{Outgoing, Raft, Request, approximate_size};
 use crate::raft::idle::IdleGroups;
 use crate::raft::lease::SharedLease;
-use crate::raft::marks::ExpectedMarks;
+use crate::raft::marks::PendingBarriers;
 use crate::raft::needed::{self, FirstNeededIndex};
 use crate::raft::pledge;
 use crate::raft::state::{DeferredActions, ReplicaState};
 use crate::raft::status::Leadership;
-use crate::raft::stepping_down::hand_over_if_stalled;
+use crate::raft::stepping_down::transfer_leadership_if_stalled;
 use crate::raft::ticker::Ticker;
 use crate::raft::timing::Timing;
 use crate::runtime::{self, BootInstant};
@@ -99,9 +99,9 @@ pub(crate) struct Replica {
     pub log: Arc<dyn EntryLog>,
     pub store: Arc<dyn NodeStore>,
     pub cache: EntryCache,
-    pub admission: Admission,
+    pub admission: DiskSpaceAdmission,
     pub gate: Arc<ApplyGate>,
-    pub marks: ExpectedMarks,
+    pub marks: PendingBarriers,
     /// The last vote and last entry of this node's earlier replicas of the shard, which still
     /// restrict how this one votes.
     pub pledge: PriorReplicaState,
@@ -136,7 +136,7 @@ impl Replica {
         let log = context.store.log(shard)?;
         let (stored, backlog) = read_persisted_state(log.as_ref())?;
         let timeouts = context.timing.timeouts();
-        let lease = Arc::new(SharedLease::new(timeouts.trusted_lease()));
+        let lease = Arc::new(SharedLease::new(timeouts.safe_lease_duration()));
         let now = BootInstant::now().into();
         let mut state =
             ReplicaState::new(Raft::new(context.node, timeouts, stored, now, runtime::random()));
@@ -149,9 +149,9 @@ impl Replica {
             log,
             store: Arc::clone(&context.store),
             cache: EntryCache::new(&context.caches),
-            admission: Admission::new(&context.pending_bytes),
+            admission: DiskSpaceAdmission::new(&context.pending_bytes),
             gate: Arc::default(),
-            marks: ExpectedMarks::default(),
+            marks: PendingBarriers::default(),
             transfers: SnapshotTransfers::default(),
             needed: FirstNeededIndex::default(),
             lease,
@@ -175,7 +175,7 @@ impl Replica {
     /// [`step`](Replica::step) instead.
     pub fn state(&self) -> MutexGuard<'_, ReplicaState> {
         let mut state = self.state.lock();
-        self.idle.update(self.shard, &mut state);
+        self.idle.refresh_replica_state(self.shard, &mut state);
         state
     }
 
@@ -195,7 +195,7 @@ impl Replica {
             return Err(cause.clone());
         }
         state.raft.set_time(BootInstant::now().into());
-        state.is_stalled = self.watchdog.stall().is_some();
+        state.is_stalled = self.watchdog.current_stall().is_some();
         let result = input(&mut state);
         let actions = state.take_actions(self.shard);
         self.publish(&mut state);
@@ -209,7 +209,7 @@ impl Replica {
             self.to_write.notify_one();
         }
         if has_commit_update {
-            self.ticker.tick_soon(self.shard);
+            self.ticker.schedule_tick(self.shard);
         }
         self.perform(actions);
         Ok(result)
@@ -236,8 +236,8 @@ impl Replica {
             !aryavarth::planted::is_planted(aryavarth::planted::PlantedBug::BacklogNotReported)
         });
         for (answer, respond) in actions.answers {
-            let answer = wire::encode_response(answer, DiskReport::of(&*self.store));
-            let stalling = self.watchdog.is_stalling();
+            let answer = wire::encode_response(answer, DiskReport::from_store(&*self.store));
+            let stalling = self.watchdog.is_close_to_stalling();
             respond(proto::Answer { backlog, stopping: actions.stopping, stalling, ..answer });
         }
         actions.outcomes.into_iter().for_each(|(done, outcome)| done(outcome));
@@ -270,9 +270,12 @@ impl Replica {
             }
         };
         let state = self.state();
-        let first_needed = needed::first_needed_by_followers(&state.raft);
+        let first_needed = needed::min_index_needed_by_followers(&state.raft);
         let behind = matches!(request.body, RequestBody::Heartbeat { .. })
-            && state.delays.excessive_lag_of(&state.raft, ticket.to, self.timing).is_some();
+            && state
+                .delays
+                .follower_lag_if_over_limit(&state.raft, ticket.to, self.timing)
+                .is_some();
         drop(state);
         self.traffic.add_sent(encoded.encoded_len() as u64);
         link.send(proto::Request { first_needed, behind, ..encoded }, Box::new(on_answer));
@@ -308,15 +311,15 @@ impl Replica {
         let _ = self.step(|state| {
             state.raft.handle_response(ticket, answer);
             if let Some(received) = received.filter(|_| answer != Response::Refused) {
-                state.disk_space.record_fullness(
+                state.disk_space.record_disk_report(
                     ticket.to,
                     ticket.sent.into(),
-                    wire::to_disk_report(&received),
+                    wire::decode_disk_report(&received),
                 );
                 let backlog = received.backlog.map(wire::decode_backlog);
                 let feedback = FollowerFeedback { backlog, bytes, stopping: received.stopping };
                 state.delays.record_response(&state.raft, ticket.to, feedback, self.timing);
-                hand_over_if_stalled(state, self, ticket.to, &received);
+                transfer_leadership_if_stalled(state, self, ticket.to, &received);
             }
         });
     }
@@ -328,7 +331,7 @@ impl Replica {
                 let Some(reservation) = self.admission.admit_entries(&*self.store, entries) else {
                     return respond(wire::encode_response(
                         Response::Deferred,
-                        DiskReport::of(&*self.store),
+                        DiskReport::from_store(&*self.store),
                     ));
                 };
                 Box::new(move |answer| {
@@ -353,7 +356,7 @@ impl Replica {
         self.report_log_conflict(answer);
         // If the callback is still here, the request was rejected before it reached the Raft core.
         if let Some(respond) = respond {
-            respond(wire::encode_response(answer, DiskReport::of(&*self.store)));
+            respond(wire::encode_response(answer, DiskReport::from_store(&*self.store)));
         }
     }
 

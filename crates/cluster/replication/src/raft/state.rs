@@ -4,17 +4,17 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use aryavarth_raft::{IdleMember, LeaderObstacle, Membership, Output, Reply, Response};
-use aryavarth_topology::{Chain, group_name};
+use aryavarth_raft::{DeferredReply, IdleMember, Membership, Output, Response, StepDownReason};
+use aryavarth_topology::{ProposalChain, group_name};
 use tokio::sync::watch;
 
 use crate::entry_log::{EntryId, EntryIndex, ShardId};
 use crate::error::{Error, Result};
 use crate::raft::backlog::{Backlog, BacklogMeter};
 use crate::raft::delays::ReplicationLag;
-use crate::raft::disk_space::DiskSpace;
+use crate::raft::disk_space::FollowerDiskReports;
 use crate::raft::entry::{Outgoing, Raft, Write};
-use crate::raft::group::key_watch::UnwrittenKeys;
+use crate::raft::group::key_watch::UnmodifiedWatchedKeys;
 use crate::raft::needed;
 use crate::raft::replica::Responder;
 use crate::raft::status::{self, Leadership, Role};
@@ -43,9 +43,9 @@ pub(crate) struct ReplicaState {
     /// The last committed entry that has been written to the log and can therefore be applied.
     pub to_apply: Option<EntryId>,
     /// The most recent proposal chain in which a proposal was rejected.
-    pub broken_chain: Option<Chain>,
-    pub watched: Option<UnwrittenKeys>,
-    pub disk_space: DiskSpace,
+    pub broken_chain: Option<ProposalChain>,
+    pub watched: Option<UnmodifiedWatchedKeys>,
+    pub disk_space: FollowerDiskReports,
     pub backlog: BacklogMeter,
     pub delays: ReplicationLag,
     /// The time after which the writer task's current writes are considered stalled.
@@ -62,7 +62,7 @@ pub(crate) struct ReplicaState {
     announced: (Option<EntryId>, Option<u64>),
     watchers: Option<watch::Sender<Leadership>>,
     /// Responses that are held back until a sync completes.
-    held: Vec<(Reply, Responder)>,
+    held: Vec<(DeferredReply, Responder)>,
     /// Proposals that are waiting for their outcome, in log order.
     pending: VecDeque<(EntryId, ProposalCallback)>,
     /// Finished proposals whose callbacks have not been invoked yet.
@@ -89,7 +89,7 @@ impl ReplicaState {
             to_apply: None,
             broken_chain: None,
             watched: None,
-            disk_space: DiskSpace::default(),
+            disk_space: FollowerDiskReports::default(),
             backlog: BacklogMeter::default(),
             delays: ReplicationLag::default(),
             write_deadline: None,
@@ -106,13 +106,17 @@ impl ReplicaState {
     }
 
     /// Calls `respond` once the writes that `reply` depends on are durable.
-    pub fn respond_after_sync(&mut self, reply: Reply, respond: Responder) {
+    pub fn respond_after_sync(&mut self, reply: DeferredReply, respond: Responder) {
         self.held.push((reply, respond));
     }
 
     /// Calls `done` once the proposed entry has been applied locally, or immediately if the
     /// proposal was rejected.
-    pub fn await_outcome(&mut self, proposed: Result<EntryId>, done: ProposalCallback) {
+    pub fn register_proposal_callback(
+        &mut self,
+        proposed: Result<EntryId>,
+        done: ProposalCallback,
+    ) {
         match proposed {
             Ok(id) => {
                 let is_newest = self.pending.back().is_none_or(|(last, _)| last.index < id.index);
@@ -168,7 +172,7 @@ impl ReplicaState {
     /// information. A stalled leader stays awake, because it uses the responses to find a
     /// successor.
     pub fn heartbeat(&mut self) {
-        let news = (self.raft.log().last(), needed::first_needed_by_followers(&self.raft));
+        let news = (self.raft.log().last(), needed::min_index_needed_by_followers(&self.raft));
         if std::mem::replace(&mut self.announced, news) == news
             && !self.delays.has_backlog()
             && !self.is_stalled
@@ -185,14 +189,14 @@ impl ReplicaState {
         let committed = self.raft.last_committed().map(|id| id.index);
         assert!(Some(index) <= committed, "only committed entries are applied");
         self.raft.mark_applied(index);
-        self.backlog.end_step(index, BootInstant::now());
+        self.backlog.end_apply_step(index, BootInstant::now());
         let count = self.pending.partition_point(|(id, _)| id.index <= index);
         self.outcomes.extend(self.pending.drain(..count).map(|(id, done)| (done, Ok(id.index))));
     }
 
     /// Records that a snapshot has replaced the log, and fails all pending proposals.
-    pub fn finish_install(&mut self, base: EntryId, members: Membership) {
-        self.raft.finish_install(base, members);
+    pub fn finish_snapshot_install(&mut self, base: EntryId, members: Membership) {
+        self.raft.finish_snapshot_install(base, members);
         self.backlog = BacklogMeter::default();
         self.fail_pending_after(None, &DEPOSED);
     }
@@ -271,7 +275,7 @@ impl ReplicaState {
                 }
                 Output::SteppedDown(obstacle) => {
                     tracing::warn!("{}: {obstacle}; this node steps down", group_name(shard));
-                    self.could_not_commit |= obstacle == LeaderObstacle::EntriesLost;
+                    self.could_not_commit |= obstacle == StepDownReason::EntriesLost;
                 }
                 Output::Send(request) => requests.push(request),
                 // This is serious, because the follower may have forgotten a vote or lost entries
@@ -294,7 +298,7 @@ impl ReplicaState {
         let durable = self.held.extract_if(.., |(reply, _)| self.raft.is_synced(reply.after));
         let answers: Vec<_> = durable.map(|(reply, respond)| (reply.answer, respond)).collect();
         let backlog = answers.first().and_then(|_| self.backlog.estimate(BootInstant::now()));
-        let stopping = self.delays.expects_own_stop();
+        let stopping = self.delays.is_shutting_down();
         DeferredActions {
             requests,
             answers,

@@ -81,13 +81,13 @@ impl GroupStatus {
 
     /// Returns the number of entries that `member` is not known to have stored. Only meaningful on
     /// the leader.
-    pub fn lag_of(&self, member: &MemberStatus) -> u64 {
+    pub fn member_lag(&self, member: &MemberStatus) -> u64 {
         let next = |index: Option<EntryIndex>| index.map_or(0, |index| index.0 + 1);
         next(self.last).saturating_sub(next(member.matched))
     }
 
     /// Returns the number of committed entries that this node has not applied yet.
-    pub fn lag(&self) -> u64 {
+    pub fn apply_lag(&self) -> u64 {
         let next = |id: Option<EntryId>| id.map_or(0, |id| id.index.0 + 1);
         next(self.committed).saturating_sub(next(self.applied))
     }
@@ -99,7 +99,7 @@ pub(crate) fn leader(raft: &Raft) -> Option<LeaderHint> {
     Some(LeaderHint { node, address: raft.members().addresses().get(&node).cloned() })
 }
 
-pub(crate) fn members(
+pub(crate) fn member_statuses(
     raft: &Raft,
     snapshots: &[(NodeId, SnapshotProgress)],
     behind: impl Fn(NodeId) -> Option<Duration>,
@@ -110,7 +110,7 @@ pub(crate) fn members(
         address: address.clone(),
         role: if raft.members().is_voter(node) { MemberRole::Voter } else { MemberRole::Learner },
         matched: raft.last_matched_entry(node).map(|matched| matched.index),
-        silent_for: raft.silent_since(node).map(|since| now - BootInstant::from(since)),
+        silent_for: raft.unresponsive_since(node).map(|since| now - BootInstant::from(since)),
         behind: behind(node),
         snapshot: snapshots.iter().find(|(to, _)| *to == node).map(|(_, sending)| *sending),
     };

@@ -38,7 +38,7 @@ use aryavarth_topology::group_name;
 use crate::entry_log::{EntryIndex, ShardId};
 use crate::error::Error;
 use crate::log::syncer::Syncer;
-use crate::network::listener::ServedReplicas;
+use crate::network::listener::ActiveReplicas;
 use crate::network::wire;
 use crate::proto;
 use crate::raft::group::Group;
@@ -56,11 +56,11 @@ pub(crate) struct StallCheck {
     watchdog: Arc<Watchdog>,
     ticks: Arc<Progress>,
     syncer: Syncer,
-    served: ServedReplicas,
+    served: ActiveReplicas,
 }
 
 impl StallCheck {
-    pub fn new(context: &NodeContext, served: &ServedReplicas) -> StallCheck {
+    pub fn new(context: &NodeContext, served: &ActiveReplicas) -> StallCheck {
         StallCheck {
             watchdog: Arc::clone(&context.watchdog),
             ticks: context.watchdog.track(Activity::Replication),
@@ -76,7 +76,7 @@ impl StallCheck {
         self.ticks.advance();
         self.syncer.ping();
         self.watchdog.check();
-        if self.watchdog.stall().is_none() {
+        if self.watchdog.current_stall().is_none() {
             return Vec::new();
         }
         let replicas = self.served.all().into_iter();
@@ -87,7 +87,7 @@ impl StallCheck {
 
 /// Starts a leadership transfer to `follower` if this node is a stalled leader and `answer` shows
 /// that the follower is healthy.
-pub(crate) fn hand_over_if_stalled(
+pub(crate) fn transfer_leadership_if_stalled(
     state: &mut ReplicaState,
     replica: &Replica,
     follower: NodeId,
@@ -100,8 +100,8 @@ pub(crate) fn hand_over_if_stalled(
     let may_transfer = state.raft.deadline() == Time::NEVER;
     let is_healthy = !answer.stalling
         && !answer.stopping
-        && wire::decode_fullness(answer) < DiskFullness::Full
-        && state.delays.excessive_lag_of(&state.raft, follower, replica.timing).is_none();
+        && wire::decode_disk_fullness(answer) < DiskFullness::Full
+        && state.delays.follower_lag_if_over_limit(&state.raft, follower, replica.timing).is_none();
     // The Raft core rejects the transfer unless this node is the leader and the follower is a
     // voter.
     if may_transfer
@@ -120,7 +120,7 @@ pub(crate) async fn step_down_while_blocked(group: Group) {
     };
     while group.replica().gate.wait_until_blocked().await {
         step_down(&group).await;
-        if group.leadership().borrow().role != Role::Leader {
+        if group.watch_leadership().borrow().role != Role::Leader {
             let _ = group.replica().step(|state| state.fail_pending_after(None, &lost));
         }
         tokio::time::sleep(INTERVAL).await;

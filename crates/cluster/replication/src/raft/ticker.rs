@@ -29,7 +29,7 @@ struct Shared {
 
 impl Ticker {
     /// Schedules a tick for `shard` within the maximum delay for commit updates.
-    pub fn tick_soon(&self, shard: ShardId) {
+    pub fn schedule_tick(&self, shard: ShardId) {
         let mut soon = self.0.soon.lock();
         if soon.insert(shard) && soon.len() == 1 {
             self.0.wanted_soon.notify_one();

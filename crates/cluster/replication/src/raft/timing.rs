@@ -58,14 +58,14 @@ impl Default for Timing {
     /// Returns timing suited to disks that sync within a few milliseconds. A failed leader is
     /// replaced within 2 seconds.
     fn default() -> Timing {
-        Timing::scaled_to(Duration::from_secs(1))
+        Timing::from_cluster_timeout(Duration::from_secs(1))
     }
 }
 
 impl Timing {
     /// Returns the timing for the given `cluster-timeout`, which tolerates round trips of up to
     /// half that duration.
-    pub fn scaled_to(cluster_timeout: Duration) -> Timing {
+    pub fn from_cluster_timeout(cluster_timeout: Duration) -> Timing {
         let unit = u32::try_from(cluster_timeout.as_millis()).unwrap_or(u32::MAX);
         let scaled = |millis: u64| millis * u64::from(unit) / 1_000;
         Timing {
@@ -114,7 +114,7 @@ impl Timing {
 
     /// Returns how long a follower refuses to vote for another node after the last message from its
     /// leader.
-    pub(crate) fn lease(self) -> Duration {
+    pub(crate) fn lease_duration(self) -> Duration {
         Duration::from_millis(self.election_max)
     }
 
@@ -130,7 +130,7 @@ impl Timing {
     pub(crate) fn timeouts(self) -> Timeouts {
         let span = Duration::from_millis;
         Timeouts {
-            lease: self.lease(),
+            lease: self.lease_duration(),
             election: span(self.election_min)..span(self.election_max),
             turn: self.turn.map(span),
         }
@@ -140,7 +140,7 @@ impl Timing {
     ///
     /// # Errors
     /// Fails if the parameters are inconsistent with each other.
-    pub(crate) fn check(self) -> Result<()> {
+    pub(crate) fn validate(self) -> Result<()> {
         let wrong = |why: &str| Err(Error::Timing(why.to_owned()));
         if self.heartbeat == 0 || self.election_min <= 2 * self.heartbeat {
             return wrong("the election timeout must be longer than two heartbeats");
@@ -158,8 +158,8 @@ mod tests {
 
     #[test]
     fn both_timings_are_valid() {
-        Timing::default().check().unwrap();
-        Timing::for_local_tests().check().unwrap();
+        Timing::default().validate().unwrap();
+        Timing::for_local_tests().validate().unwrap();
         let timing = Timing::default();
         let worst = 2 * timing.election_max + 2 * timing.heartbeat;
         assert!(worst < 2_000, "a lost leader is replaced within 2 seconds");
@@ -168,6 +168,6 @@ mod tests {
     #[test]
     fn contradictory_times_are_refused() {
         let timing = Timing { heartbeat: 600, ..Timing::default() };
-        assert!(matches!(timing.check(), Err(Error::Timing(_))));
+        assert!(matches!(timing.validate(), Err(Error::Timing(_))));
     }
 }

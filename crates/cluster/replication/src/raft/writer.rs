@@ -17,8 +17,8 @@ use std::time::Duration;
 
 #[cfg(feature = "simulation")]
 use aryavarth::planted::{PlantedBug, is_planted};
-use aryavarth::{DiskFullness, Effect};
-use aryavarth_base::blocking::in_place;
+use aryavarth::{DiskFullness, WriteEffect};
+use aryavarth_base::blocking::run_blocking_in_place;
 use aryavarth_raft::{ReplicationTask, Role, WriteCount};
 use futures_util::StreamExt as _;
 use futures_util::future::BoxFuture;
@@ -181,7 +181,7 @@ impl Writer {
         let entries = match work {
             ..=INLINE_WORK if self.replica.store.fullness() < DiskFullness::Tight => write()?,
             // On a nearly full disk, the append may block while it waits for compaction.
-            ..=INLINE_WORK => in_place(write)?,
+            ..=INLINE_WORK => run_blocking_in_place(write)?,
             _ => runtime::run_blocking(write).await.map_err(fenced)??,
         };
         #[cfg(feature = "simulation")]
@@ -196,7 +196,7 @@ impl Writer {
 
     fn sync(&self, count: WriteCount) {
         let replica = Arc::downgrade(&self.replica);
-        self.syncer.after_sync(move |outcome| {
+        self.syncer.on_next_sync(move |outcome| {
             let Some(replica) = replica.upgrade() else { return };
             match outcome {
                 Ok(()) => _ = replica.step(|state| state.raft.mark_synced(count)),
@@ -220,7 +220,7 @@ impl Writer {
         // Limit the request to the follower's free disk space, because a follower rejects any
         // request that does not fit entirely. Small records take several times as much space on
         // disk as in the request.
-        let room = self.replica.state().disk_space.room_of(to);
+        let room = self.replica.state().disk_space.follower_available_bytes(to);
         let max_bytes = room.map_or(REQUEST_BYTES, |room| (room / 8).clamp(1, REQUEST_BYTES));
         let cached = self.replica.cache.read(indexes.clone(), max_bytes);
         if !cached.is_empty() || indexes.is_empty() {
@@ -241,7 +241,7 @@ impl Writer {
             Ok(entries) => self.send(&delivery, entries),
             // Ignore the error if the delivery is obsolete, because a purge, a snapshot or a new
             // leader may have changed the log during the read.
-            Err(_) if !self.replica.state().raft.is_delivery_needed(&delivery) => Ok(()),
+            Err(_) if !self.replica.state().raft.is_replication_task_needed(&delivery) => Ok(()),
             Err(Error::Store(error)) if is_lost(&error) => self.skip_corrupt(to, &error),
             Err(error) => Err(error),
         }
@@ -252,7 +252,9 @@ impl Writer {
         assert!(entries.is_sorted_by(follows), "the cache and the log have no gaps");
         let work: usize = entries.iter().map(entry_cost).sum();
         match self.replica.step(|state| state.raft.send_entries(delivery, entries))? {
-            Some(request) if work > INLINE_WORK => in_place(|| self.replica.send(request)),
+            Some(request) if work > INLINE_WORK => {
+                run_blocking_in_place(|| self.replica.send(request))
+            }
             Some(request) => self.replica.send(request),
             None => {}
         }
@@ -283,7 +285,7 @@ fn stores_values(write: &Write) -> bool {
     let Write::Append(entries) = write else { return false };
     entries.iter().any(|entry| match &entry.payload {
         aryavarth_raft::Payload::Data(batch) => {
-            batch.operations().any(|it| it.effect != Effect::Remove)
+            batch.operations().any(|it| it.effect != WriteEffect::Remove)
         }
         _ => false,
     })
@@ -295,7 +297,7 @@ fn read_log(log: &dyn EntryLog, indexes: Range<EntryIndex>, max_bytes: u64) -> R
     if read.first().is_none_or(|first| first.id.index != indexes.start) {
         return Err(fenced(format!("entry {} is missing in the log", indexes.start.0)));
     }
-    read.into_iter().map(|logged| entry::from_log(logged).map_err(fenced)).collect()
+    read.into_iter().map(|logged| entry::decode_logged_entry(logged).map_err(fenced)).collect()
 }
 
 fn append_to(log: &dyn EntryLog, entries: &[Entry]) -> Result<()> {

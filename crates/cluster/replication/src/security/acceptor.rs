@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use aryavarth_topology::network_of;
+use aryavarth_topology::network_prefix;
 use futures_util::Stream;
 use parking_lot::Mutex;
 use tokio::io::AsyncReadExt;
@@ -144,11 +144,11 @@ impl IncomingConnections {
         let may_end = |pending: &Pending| !some_are_silent || is_silent(pending);
         let mut counts: HashMap<IpAddr, usize> = HashMap::new();
         for pending in self.pending.iter().filter(|pending| may_end(pending)) {
-            *counts.entry(network_of(pending.peer)).or_default() += 1;
+            *counts.entry(network_prefix(pending.peer)).or_default() += 1;
         }
         let most = counts.values().max().copied();
         let ends = |pending: &Pending| {
-            may_end(pending) && counts.get(&network_of(pending.peer)).copied() == most
+            may_end(pending) && counts.get(&network_prefix(pending.peer)).copied() == most
         };
         let ended = self.pending.iter().position(ends);
         if let Some(Pending { peer, handshake, .. }) = ended.and_then(|at| self.pending.remove(at))
@@ -179,7 +179,7 @@ impl Stream for IncomingConnections {
 
 async fn secure(tcp: TcpStream, credentials: &Credentials) -> io::Result<SecureStream> {
     tcp.set_nodelay(true)?;
-    let accepting = TlsAcceptor::from(credentials.tls.server()).accept(tcp).into_fallible();
+    let accepting = TlsAcceptor::from(credentials.tls.server_config()).accept(tcp).into_fallible();
     let mut stream = match accepting.await {
         Ok(stream) => stream,
         Err((error, tcp)) => {

@@ -131,7 +131,7 @@ impl Service<Uri> for Connector {
                 poll_fn(|context| tcp.poll_ready(context)).await?;
                 let socket = tcp.call(to.clone()).await?.into_inner();
                 let connected =
-                    TlsConnector::from(tls.client()).connect(name.clone(), socket).await;
+                    TlsConnector::from(tls.client_config()).connect(name.clone(), socket).await;
                 let mut stream = connected.map_err(explain_tls_error)?;
                 // If the peer rejects this node's certificate, the error occurs only here, at the
                 // first read.

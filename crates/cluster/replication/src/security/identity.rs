@@ -175,7 +175,7 @@ impl PeerRegistry {
         self.excluded.read().contains(&node)
     }
 
-    pub fn excluded(&self) -> BTreeSet<NodeId> {
+    pub fn excluded_nodes(&self) -> BTreeSet<NodeId> {
         self.excluded.read().clone()
     }
 
@@ -208,13 +208,13 @@ impl PeerRegistry {
     /// Returns the nodes whose addresses were found to be in use by a different cluster since the
     /// last call. They are recorded because the other process may exit right after responding,
     /// before a probe can detect it.
-    pub fn take_foreign_nodes(&self) -> BTreeSet<NodeId> {
+    pub fn take_foreign_cluster_nodes(&self) -> BTreeSet<NodeId> {
         std::mem::take(&mut *self.foreign.write())
     }
 
     /// Records that a call to `node` was refused, for
-    /// [`take_foreign_nodes`](PeerRegistry::take_foreign_nodes).
-    pub(crate) fn record_refusal(&self, node: NodeId, refusal: PeerRejection) {
+    /// [`take_foreign_cluster_nodes`](PeerRegistry::take_foreign_cluster_nodes).
+    pub(crate) fn record_rejection(&self, node: NodeId, refusal: PeerRejection) {
         if refusal == PeerRejection::AnotherCluster {
             self.foreign.write().insert(node);
         }
@@ -248,7 +248,7 @@ pub(crate) struct IdentityHeaders {
 
 impl IdentityHeaders {
     /// Returns the headers of a process that is not a node yet.
-    pub fn for_joining_process(incarnation: Incarnation) -> IdentityHeaders {
+    pub fn for_joining_node(incarnation: Incarnation) -> IdentityHeaders {
         IdentityHeaders {
             identity: Identity { cluster: NO_CLUSTER, node: NO_NODE, incarnation },
             address: None,
@@ -258,7 +258,7 @@ impl IdentityHeaders {
     }
 
     /// Returns the identity information that this node includes in a message to `to`.
-    pub fn claim_for(&self, to: NodeId) -> IdentityClaim {
+    pub fn identity_claim_for(&self, to: NodeId) -> IdentityClaim {
         IdentityClaim {
             protocol: self.protocol,
             identity: self.identity,
@@ -269,8 +269,8 @@ impl IdentityHeaders {
     }
 
     /// Adds this node's identity to a message to `to`.
-    pub fn sign(&self, headers: &mut MetadataMap, to: NodeId) {
-        let claim = self.claim_for(to);
+    pub fn attach_identity(&self, headers: &mut MetadataMap, to: NodeId) {
+        let claim = self.identity_claim_for(to);
         let mut put = |name: &'static str, value: String| {
             // This conversion fails only on a control character, which can only come from an
             // address reported by a faulty peer.
@@ -291,12 +291,12 @@ impl IdentityHeaders {
     }
 
     /// Returns the identity of the peer that sent these headers, if it is accepted.
-    pub fn check(&self, headers: &MetadataMap) -> Result<Identity, PeerRejection> {
-        self.accept(&self.claim(headers)?)
+    pub fn verify_headers(&self, headers: &MetadataMap) -> Result<Identity, PeerRejection> {
+        self.verify_claim(&self.claim(headers)?)
     }
 
     /// Validates the identity that a peer presents, and returns it if the peer is accepted.
-    pub fn accept(&self, claim: &IdentityClaim) -> Result<Identity, PeerRejection> {
+    pub fn verify_claim(&self, claim: &IdentityClaim) -> Result<Identity, PeerRejection> {
         if claim.identity.cluster != self.identity.cluster {
             if claim.to != NO_NODE {
                 // Only the first case of mistaken identity is recorded.
@@ -337,14 +337,17 @@ impl IdentityHeaders {
     }
 
     /// Returns the sender's identity after checking that it has not joined any cluster yet.
-    pub fn check_joining_process(&self, headers: &MetadataMap) -> Result<Identity, PeerRejection> {
+    pub fn verify_joining_node(&self, headers: &MetadataMap) -> Result<Identity, PeerRejection> {
         let claim = self.claim(headers)?;
         let stranger = claim.identity.cluster == NO_CLUSTER && claim.identity.node == NO_NODE;
         if stranger { Ok(claim.identity) } else { Err(PeerRejection::AnotherCluster) }
     }
 
     /// Returns the identity of the responding node without checking which cluster it belongs to.
-    pub fn check_host(&self, headers: &MetadataMap) -> Result<Identity, PeerRejection> {
+    pub fn verify_responder_identity(
+        &self,
+        headers: &MetadataMap,
+    ) -> Result<Identity, PeerRejection> {
         Ok(self.claim(headers)?.identity)
     }
 
@@ -446,8 +449,8 @@ mod tests {
         at: &IdentityHeaders,
     ) -> Result<Identity, PeerRejection> {
         let mut headers = MetadataMap::new();
-        from.sign(&mut headers, NodeId(to));
-        at.check(&headers)
+        from.attach_identity(&mut headers, NodeId(to));
+        at.verify_headers(&headers)
     }
 
     #[test]
@@ -461,7 +464,7 @@ mod tests {
     #[test]
     fn a_refusal_names_the_cause() {
         let at = identity_headers(2);
-        assert_eq!(at.check(&MetadataMap::new()), Err(PeerRejection::NoIdentity));
+        assert_eq!(at.verify_headers(&MetadataMap::new()), Err(PeerRejection::NoIdentity));
         assert_eq!(call(&identity_headers(1), 3, &at), Err(PeerRejection::WrongNode));
         assert_eq!(call(&identity_headers(2), 2, &at), Err(PeerRejection::AnotherIncarnation));
         let mut newer = identity_headers(1);
@@ -495,15 +498,15 @@ mod tests {
         stranger.identity =
             Identity { cluster: NO_CLUSTER, node: NO_NODE, incarnation: Incarnation(5) };
         let mut headers = MetadataMap::new();
-        stranger.sign(&mut headers, NO_NODE);
-        assert_eq!(at.check_joining_process(&headers), Ok(stranger.identity));
-        assert_eq!(at.check(&headers), Err(PeerRejection::AnotherCluster));
+        stranger.attach_identity(&mut headers, NO_NODE);
+        assert_eq!(at.verify_joining_node(&headers), Ok(stranger.identity));
+        assert_eq!(at.verify_headers(&headers), Err(PeerRejection::AnotherCluster));
         let mut answer = MetadataMap::new();
-        at.sign(&mut answer, NO_NODE);
-        assert_eq!(stranger.check_host(&answer), Ok(at.identity));
+        at.attach_identity(&mut answer, NO_NODE);
+        assert_eq!(stranger.verify_responder_identity(&answer), Ok(at.identity));
         let mut member = MetadataMap::new();
-        identity_headers(1).sign(&mut member, NO_NODE);
-        assert_eq!(at.check_joining_process(&member), Err(PeerRejection::AnotherCluster));
+        identity_headers(1).attach_identity(&mut member, NO_NODE);
+        assert_eq!(at.verify_joining_node(&member), Err(PeerRejection::AnotherCluster));
     }
 
     #[test]

@@ -89,11 +89,11 @@ impl Secret {
 
     /// Returns whether the cluster has no secret, so that any process passes the handshake.
     pub fn is_empty(&self) -> bool {
-        self.shortest_len() == 0
+        self.min_key_len() == 0
     }
 
     /// Returns the length of the shortest secret in bytes.
-    pub fn shortest_len(&self) -> usize {
+    pub fn min_key_len(&self) -> usize {
         self.keys().iter().map(|key| key.0.len()).min().unwrap_or(0)
     }
 

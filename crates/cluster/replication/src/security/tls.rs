@@ -176,7 +176,7 @@ impl Tls {
     ///
     /// # Errors
     /// Fails if the operating system cannot provide random numbers.
-    pub(crate) fn or_random_key(configured: Option<Tls>) -> Result<Tls, Error> {
+    pub(crate) fn configured_or_ephemeral(configured: Option<Tls>) -> Result<Tls, Error> {
         if let Some(configured) = configured {
             return Ok(configured);
         }
@@ -205,7 +205,7 @@ impl Tls {
     ///
     /// # Errors
     /// Fails if the certificates are unusable, in which case nothing changes.
-    pub fn renew(&self, certificates: Certificates) -> Result<(), Error> {
+    pub fn reload_certificates(&self, certificates: Certificates) -> Result<(), Error> {
         let current = Current::from_certificates(certificates)?;
         *self.current.write() = current;
         Ok(())
@@ -215,11 +215,11 @@ impl Tls {
         self.current.read().clone()
     }
 
-    pub(crate) fn client(&self) -> Arc<ClientConfig> {
+    pub(crate) fn client_config(&self) -> Arc<ClientConfig> {
         self.current().client
     }
 
-    pub(crate) fn server(&self) -> Arc<ServerConfig> {
+    pub(crate) fn server_config(&self) -> Arc<ServerConfig> {
         self.current().server
     }
 

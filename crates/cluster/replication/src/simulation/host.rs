@@ -157,7 +157,7 @@ impl Host {
 
     /// Converts a duration on this host's clock to true time. The result is rounded up, because
     /// otherwise a sleeping task could wake before its deadline without any time having passed.
-    pub fn to_true_duration(&self, span: Duration) -> Duration {
+    pub fn to_global_duration(&self, span: Duration) -> Duration {
         let rate = u128::from(self.state().clock.rate.max(1));
         let nanoseconds = (span.as_nanos() * MILLION).div_ceil(rate);
         Duration::from_nanos(u64::try_from(nanoseconds).unwrap_or(u64::MAX))
@@ -200,11 +200,11 @@ impl Host {
 
     /// Makes one activity hang while all other tasks keep running. `None` lets it continue. The
     /// disk, the sync thread and the worker can be frozen.
-    pub fn freeze(&self, activity: Option<Activity>) {
+    pub fn freeze_activity(&self, activity: Option<Activity>) {
         self.state().frozen = activity;
     }
 
-    /// Returns once `activity` is not [frozen](Host::freeze).
+    /// Returns once `activity` is not [frozen](Host::freeze_activity).
     pub async fn wait_while_frozen(&self, activity: Activity) {
         let is_frozen = || self.state().frozen == Some(activity);
         while is_frozen() {

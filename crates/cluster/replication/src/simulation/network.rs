@@ -144,7 +144,7 @@ impl SimNetwork {
         SimNetwork(Arc::new(Shared { model, inboxes: Mutex::default(), places: Mutex::default() }))
     }
 
-    pub(crate) fn open(&self, address: String, host: Host, listener: PeerService) {
+    pub(crate) fn listen(&self, address: String, host: Host, listener: PeerService) {
         self.0.places.lock().insert(address.clone(), listener.identity_headers.identity.node);
         self.0.inboxes.lock().insert(address, Inbox { host, listener });
     }
@@ -308,7 +308,7 @@ impl SimRoute {
     fn receiver(&self) -> Result<Option<Inbox>, PeerRejection> {
         let inbox = self.network.0.inboxes.lock().get(&*self.address).cloned();
         if let Some((inbox, caller)) = inbox.as_ref().zip(self.caller.as_ref()) {
-            inbox.listener.identity_headers.accept(&caller.claim_for(self.to))?;
+            inbox.listener.identity_headers.verify_claim(&caller.identity_claim_for(self.to))?;
         }
         Ok(inbox)
     }
@@ -325,7 +325,7 @@ impl SimRoute {
             Some(request::Body::TakeOver(_)) | None => MessageKind::Transfer,
         };
         let is_shared = matches!(request.body, Some(request::Body::Renewals(_)));
-        let shard = PeerService::shard(request.shard).filter(|_| !is_shared);
+        let shard = PeerService::parse_shard_id(request.shard).filter(|_| !is_shared);
         let checksum = crc32c::crc32c(&request.encode_to_vec());
         let bytes = request.encoded_len();
         let message =

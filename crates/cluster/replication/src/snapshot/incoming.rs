@@ -24,12 +24,12 @@ use crate::error::Error;
 use crate::network::peers::MAX_MESSAGE_BYTES;
 use crate::network::wire;
 use crate::proto::{SnapshotChunk, SnapshotPiece, SnapshotPosition};
-use crate::raft::apply_gate::{SnapshotOvertaken, SnapshotPermit};
+use crate::raft::apply_gate::{SnapshotPermit, SnapshotSuperseded};
 use crate::raft::replica::Replica;
 use crate::runtime;
 use crate::snapshot::receiver::{SnapshotHeader, invalid_snapshot_status, run_blocking};
 use crate::snapshot::sender::MAX_TIMEOUT_FACTOR;
-use crate::store::ShardInstall;
+use crate::store::SnapshotInstaller;
 
 /// Number of inputs that can be queued while a chunk is being written.
 const INPUTS: usize = 16;
@@ -117,7 +117,7 @@ fn ended<E>(_: E) -> Status {
 }
 
 struct Incoming {
-    install: Box<dyn ShardInstall>,
+    install: Box<dyn SnapshotInstaller>,
     permit: SnapshotPermit,
     /// The number of chunks written.
     chunks: u64,
@@ -138,7 +138,7 @@ impl Incoming {
         loop {
             let input = tokio::select! {
                 biased;
-                () = self.permit.wait_until_overtaken() => return Err(Status::aborted(SnapshotOvertaken.to_string())),
+                () = self.permit.wait_until_superseded() => return Err(Status::aborted(SnapshotSuperseded.to_string())),
                 input = tokio::time::timeout(timeout, inputs.recv()) => input,
             };
             match input.map_err(|_| Status::deadline_exceeded("the leader has not resumed it"))? {
@@ -204,7 +204,7 @@ async fn install_snapshot(
     let _installing = replica.gate.lock_for_install().await?;
     assert!(replica.gate.snapshot_count().is_none(), "the gate is closed until the log is reset");
     let (begun, written) = replica.step(|state| {
-        let begun = state.raft.begin_install(leader, term, base);
+        let begun = state.raft.begin_snapshot_install(leader, term, base);
         (begun, state.raft.write_count())
     })?;
     replica.wait(|raft| raft.is_synced(written).then_some(())).await?;
@@ -219,7 +219,7 @@ async fn install_snapshot(
                 return Err(error.into());
             }
             replica.cache.clear();
-            replica.step(|state| state.finish_install(base, members))?;
+            replica.step(|state| state.finish_snapshot_install(base, members))?;
             tracing::debug!(shard = %replica.shard, "snapshot installed");
         }
     }

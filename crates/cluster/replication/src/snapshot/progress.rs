@@ -47,7 +47,7 @@ impl SnapshotTransfers {
         ActiveTransfer { transfers: self, to, transfer }
     }
 
-    pub fn snapshot(&self) -> Vec<(NodeId, SnapshotProgress)> {
+    pub fn progress_by_node(&self) -> Vec<(NodeId, SnapshotProgress)> {
         let transfers = self.active.lock();
         let sending = |it: &Transfer| SnapshotProgress {
             base: it.base,
@@ -65,7 +65,7 @@ pub(crate) struct ActiveTransfer<'a> {
 }
 
 impl ActiveTransfer<'_> {
-    pub fn set_bytes(&self, bytes: u64) {
+    pub fn set_bytes_sent(&self, bytes: u64) {
         self.transfer.bytes.store(bytes, Ordering::Relaxed);
     }
 }

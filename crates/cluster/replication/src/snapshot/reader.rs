@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use crate::entry_log::ShardId;
 use crate::network::wire;
 use crate::raft::replica::Replica;
-use crate::snapshot::throttle::{Throttle, Urgency};
+use crate::snapshot::throttle::{SnapshotUrgency, Throttle};
 
 /// Maximum number of chunks that are read ahead of the sender.
 const CHUNKS: usize = 4;
@@ -49,7 +49,7 @@ pub(super) fn start(
             // belong in the snapshot may now be missing.
             let whole =
                 read.and_then(|read| Ok((store.split_off(shard)? == split_off).then_some(read)));
-            whole.inspect_err(|error| log_unreadable(shard, error)).ok()?
+            whole.inspect_err(|error| log_read_error(shard, error)).ok()?
         });
     let (queue, queued) = mpsc::channel(CHUNKS);
     #[cfg(feature = "simulation")]
@@ -69,7 +69,7 @@ pub(super) fn start(
     tokio::task::spawn_blocking(move || {
         let mut throttle = Throttle::begin();
         for read in reads {
-            let Some(urgency) = replica.upgrade().map(|it| Urgency::for_snapshots_from(&it)) else {
+            let Some(urgency) = replica.upgrade().map(|it| SnapshotUrgency::for_leader(&it)) else {
                 break;
             };
             // Throttle before enqueueing, so that time spent waiting for the receiver does not
@@ -84,6 +84,6 @@ pub(super) fn start(
     Ok(queued)
 }
 
-pub(super) fn log_unreadable(shard: ShardId, error: &aryavarth::Error) {
+pub(super) fn log_read_error(shard: ShardId, error: &aryavarth::Error) {
     tracing::error!("{}: failed to read the records for a snapshot: {error}", group_name(shard));
 }

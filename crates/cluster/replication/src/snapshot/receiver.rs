@@ -43,7 +43,7 @@ impl PeerService {
         &self,
         mut parts: impl SnapshotPartStream,
     ) -> Result<proto::Answer, Status> {
-        let reply = |answer| wire::encode_response(answer, DiskReport::of(&*self.store));
+        let reply = |answer| wire::encode_response(answer, DiskReport::from_store(&*self.store));
         let Some(snapshot_part::Part::Head(sent)) = self.next_part(&mut parts).await? else {
             return Err(invalid_snapshot_status("the first part of a snapshot must be its header"));
         };

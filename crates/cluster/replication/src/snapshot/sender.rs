@@ -50,7 +50,7 @@ pub(super) const MAX_TIMEOUT_FACTOR: u32 = 10;
 pub(crate) async fn send_snapshot(replica: Arc<Replica>, peer: Arc<Peer>, ticket: RequestTicket) {
     let suspended = replica.transfers.suspended.lock().remove(&ticket.to);
     let mut outgoing = suspended.filter(|outgoing| outgoing.can_resume(&replica));
-    let unneeded = replica.wait(|raft| (!raft.awaits_snapshot(ticket)).then_some(()));
+    let unneeded = replica.wait(|raft| (!raft.is_awaiting_snapshot(ticket)).then_some(()));
     tokio::select! {
         biased;
         _ = unneeded => {}
@@ -80,7 +80,7 @@ async fn send(
     let shard = replica.shard;
     if outgoing.is_none() {
         let begun = OutgoingSnapshot::begin(replica).await;
-        *outgoing = begun.inspect_err(|error| reader::log_unreadable(shard, error)).ok();
+        *outgoing = begun.inspect_err(|error| reader::log_read_error(shard, error)).ok();
     }
     let Some(outgoing) = outgoing else { return Response::Refused };
     outgoing.head.term = ticket.term.0;
@@ -90,7 +90,7 @@ async fn send(
     loop {
         if outgoing.confirmed_bytes() > furthest {
             (furthest, broken_since) = (outgoing.confirmed_bytes(), None);
-            progress.set_bytes(furthest);
+            progress.set_bytes_sent(furthest);
         }
         let confirmed_before = outgoing.confirmed_bytes();
         let outcome = outgoing.round(&peer).await;

@@ -13,13 +13,13 @@ use crate::security::identity::NodeId;
 /// A voter that lags by more than this many committed entries cannot immediately replace another
 /// one.
 const MAX_LAG: u64 = 4096;
-/// Factor by which pauses are shortened under [`Urgency::Degraded`], which makes them at most as
+/// Factor by which pauses are shortened under [`SnapshotUrgency::Degraded`], which makes them at most as
 /// long as the work itself.
 const DEGRADED_DIVISOR: u32 = 16;
 
 /// How urgently a shard needs an additional replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Urgency {
+pub enum SnapshotUrgency {
     /// All voters are healthy, and the shard can tolerate a failure.
     Routine,
     /// A voter is missing, but the shard can still tolerate another failure.
@@ -28,27 +28,27 @@ pub enum Urgency {
     Critical,
 }
 
-impl Urgency {
-    pub(crate) fn for_snapshots_from(leader: &Replica) -> Urgency {
+impl SnapshotUrgency {
+    pub(crate) fn for_leader(leader: &Replica) -> SnapshotUrgency {
         let state = leader.state();
         let now = BootInstant::now();
         let raft = &state.raft;
         let committed = raft.last_committed().map_or(0, |id| id.index.0);
         let is_sound = |node: NodeId| {
-            let silence = raft.silent_since(node).map(|since| now - BootInstant::from(since));
+            let silence = raft.unresponsive_since(node).map(|since| now - BootInstant::from(since));
             let matched =
                 raft.last_matched_entry(node).filter(|id| Some(*id) >= raft.log().last_purged());
-            silence.is_none_or(|silence| silence < 2 * leader.timing.lease())
+            silence.is_none_or(|silence| silence < 2 * leader.timing.lease_duration())
                 && matched.is_some_and(|id| id.index.0 + MAX_LAG >= committed)
         };
         let of_set =
             |voters: &BTreeSet<NodeId>| match voters.iter().filter(|node| is_sound(**node)).count()
             {
-                sound if sound <= voters.len() / 2 + 1 => Urgency::Critical,
-                sound if sound < voters.len() => Urgency::Degraded,
-                _ => Urgency::Routine,
+                sound if sound <= voters.len() / 2 + 1 => SnapshotUrgency::Critical,
+                sound if sound < voters.len() => SnapshotUrgency::Degraded,
+                _ => SnapshotUrgency::Routine,
             };
-        raft.members().voter_sets().iter().map(of_set).max().unwrap_or(Urgency::Critical)
+        raft.members().voter_sets().iter().map(of_set).max().unwrap_or(SnapshotUrgency::Critical)
     }
 }
 
@@ -60,15 +60,15 @@ impl Throttle {
     }
 
     /// Sleeps to throttle the calling thread. Call this after each unit of work.
-    pub fn pause(&mut self, urgency: Urgency) {
+    pub fn pause(&mut self, urgency: SnapshotUrgency) {
         #[cfg(feature = "simulation")]
         if crate::simulation::Host::current().is_some() {
             return;
         }
         std::thread::sleep(match urgency {
-            Urgency::Routine => self.0.delay(),
-            Urgency::Degraded => self.0.delay() / DEGRADED_DIVISOR,
-            Urgency::Critical => Duration::ZERO,
+            SnapshotUrgency::Routine => self.0.delay(),
+            SnapshotUrgency::Degraded => self.0.delay() / DEGRADED_DIVISOR,
+            SnapshotUrgency::Critical => Duration::ZERO,
         });
         *self = Throttle::begin();
     }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use aryavarth::WriteBatch;
 use aryavarth::disk::sim::Random;
-use aryavarth_replication::{EntryIndex, NodeId, ProposalBasis, Role, Timing};
+use aryavarth_replication::{EntryIndex, NodeId, ProposalPrecondition, Role, Timing};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -56,7 +56,7 @@ impl Link {
     async fn connect(self: &Arc<Self>, from: &Process, to: NodeId, address: String) {
         let link = Arc::clone(self);
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        from.node().roster().set_address(to, listener.local_addr().unwrap().to_string());
+        from.node().peer_registry().set_address(to, listener.local_addr().unwrap().to_string());
         tokio::spawn(async move {
             while let Ok((near, _)) = listener.accept().await {
                 let Ok(far) = TcpStream::connect(&address).await else { continue };
@@ -105,7 +105,7 @@ impl Link {
 
 async fn write(cluster: &Cluster, batch: WriteBatch) {
     let leader = cluster.processes[cluster.leader().await].group();
-    leader.propose(Arc::new(batch), ProposalBasis::Anything).await.unwrap();
+    leader.propose(Arc::new(batch), ProposalPrecondition::Anything).await.unwrap();
 }
 
 /// Writes values that cannot be compressed, and purges their entries.

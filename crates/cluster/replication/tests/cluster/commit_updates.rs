@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use aryavarth_replication::{ProposalBasis, Timing};
+use aryavarth_replication::{ProposalPrecondition, Timing};
 
 use crate::harness::{Cluster, Process, TIMEOUT, batch, eventually};
 
@@ -68,9 +68,9 @@ async fn a_follower_applies_no_entry_before_the_leader() {
     let leader = cluster.leader().await;
     let group = cluster.processes[leader].group();
     let lock = eventually(|| group.lock_records()).await.expect("nothing is applied for long");
-    let written = group.propose(batch("key", "new"), ProposalBasis::Anything);
+    let written = group.propose(batch("key", "new"), ProposalPrecondition::Anything);
     let value = |process: &Process| process.records().remove(&b"key"[..]);
-    let is_committed = || (group.status().lag() > 0).then_some(());
+    let is_committed = || (group.status().apply_lag() > 0).then_some(());
     eventually(is_committed).await.expect("the followers have it");
     // Wait long enough for many heartbeats, each of which could carry a commit update.
     tokio::time::sleep(Duration::from_secs(1)).await;

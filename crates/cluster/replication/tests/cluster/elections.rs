@@ -3,7 +3,7 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use aryavarth_replication::{Error, ProposalBasis, ReadPolicy, Role, Term, Timing};
+use aryavarth_replication::{Error, ProposalPrecondition, ReadPolicy, Role, Term, Timing};
 use tokio::time::Instant;
 
 use crate::harness::{Cluster, SHARD, TIMEOUT, batch, eventually, role};
@@ -43,7 +43,7 @@ async fn propose_a_thousand_batches(cluster: &Cluster) {
                 let waiting: Vec<_> = (0..125)
                     .map(|number| {
                         let key = format!("{task}-{number}");
-                        group.propose(batch(&key, "value"), ProposalBasis::Anything)
+                        group.propose(batch(&key, "value"), ProposalPrecondition::Anything)
                     })
                     .collect();
                 let mut last = None;
@@ -60,7 +60,7 @@ async fn propose_a_thousand_batches(cluster: &Cluster) {
     }
     let records = cluster.wait_for_convergence().await;
     assert_eq!(records.len(), 1000);
-    let caught_up = || Some(leader.group().status()).filter(|status| status.lag() == 0);
+    let caught_up = || Some(leader.group().status()).filter(|status| status.apply_lag() == 0);
     let status = eventually(caught_up).await.expect("all that is committed is applied");
     assert!(status.retained_entries() >= 1000);
     assert_eq!(status.members.len(), 3);
@@ -79,7 +79,7 @@ async fn a_killed_leader_is_replaced_and_nothing_acknowledged_is_lost() {
     for number in 0..20 {
         tokio::time::sleep(Duration::from_millis(1)).await;
         let key = format!("flight-{number}");
-        in_flight.push((group.propose(batch(&key, "1"), ProposalBasis::Anything), key));
+        in_flight.push((group.propose(batch(&key, "1"), ProposalPrecondition::Anything), key));
     }
     let killed = Instant::now();
     let (config, store) = cluster.kill(leader);
@@ -155,11 +155,14 @@ async fn a_leadership_transfer_needs_no_election_timeout() {
     let before = Instant::now();
     let transferring = old.clone();
     let to = next.id();
-    cluster.processes[leader].run(async move { transferring.transfer(to).await }).await.unwrap();
+    cluster.processes[leader]
+        .run(async move { transferring.transfer_leadership_to(to).await })
+        .await
+        .unwrap();
     eventually(|| next.group().is_leader().then_some(())).await.expect("it leads");
     assert_took(before, 0..=TAKEOVER);
     assert!(old.lease().is_none());
-    let refused = old.propose(batch("k", "2"), ProposalBasis::Anything).await;
+    let refused = old.propose(batch("k", "2"), ProposalPrecondition::Anything).await;
     assert!(
         matches!(refused, Err(Error::NotLeader { leader: Some(ref l) }) if l.node == next.id())
     );
@@ -179,7 +182,7 @@ async fn a_leader_continues_after_a_failed_transfer() {
     let before = Instant::now();
     let group = old.group();
     let to = others[0].id();
-    let refused = old.run(async move { group.transfer(to).await }).await;
+    let refused = old.run(async move { group.transfer_leadership_to(to).await }).await;
     assert!(matches!(refused, Err(Error::TransferTimedOut { node }) if node == to), "{refused:?}");
     let leads = eventually(|| old.group().is_leader().then_some(())).await;
     leads.expect("it leads on");
@@ -188,7 +191,7 @@ async fn a_leader_continues_after_a_failed_transfer() {
     assert_took(before, limit..=limit + TAKEOVER);
     let now = old.group().status().leadership.term;
     assert!(now > term, "what was asked to lead may still read the request");
-    let written = old.group().propose(batch("k", "2"), ProposalBasis::Anything).await;
+    let written = old.group().propose(batch("k", "2"), ProposalPrecondition::Anything).await;
     assert!(written.is_ok(), "{written:?}");
     cluster.restore_links();
     cluster.put("k", "3").await;
@@ -210,8 +213,11 @@ async fn a_graceful_shutdown_transfers_leadership() {
     let now = cluster.processes[next].group().status().leadership;
     assert_eq!(now.term, Term(term.0 + 1), "one election, and no lost time");
     assert_eq!(role(&stopping), Role::Stopped);
-    assert!(stopping.group().leadership().has_changed().is_err(), "watchers would wait for ever");
-    let lost = stopping.group().propose(batch("k", "2"), ProposalBasis::Anything).await;
+    assert!(
+        stopping.group().watch_leadership().has_changed().is_err(),
+        "watchers would wait for ever"
+    );
+    let lost = stopping.group().propose(batch("k", "2"), ProposalPrecondition::Anything).await;
     assert!(lost.is_err());
     cluster.put("k", "3").await;
 }
@@ -221,8 +227,8 @@ async fn a_proposal_of_an_earlier_term_is_refused() {
     let cluster = Cluster::start(1).await;
     let leader = cluster.processes[cluster.leader().await].group();
     let term = leader.status().leadership.term;
-    assert!(leader.propose(batch("k", "1"), ProposalBasis::Term(term)).await.is_ok());
-    let earlier = ProposalBasis::Term(Term(term.0 - 1));
+    assert!(leader.propose(batch("k", "1"), ProposalPrecondition::Term(term)).await.is_ok());
+    let earlier = ProposalPrecondition::Term(Term(term.0 - 1));
     let refused = leader.propose(batch("k", "2"), earlier).await;
     assert!(matches!(refused, Err(Error::NotLeader { .. })), "{refused:?}");
     assert_eq!(cluster.processes[0].records()[&b"k"[..]], b"1");
@@ -301,7 +307,7 @@ async fn a_leader_without_a_majority_refuses_writes() {
     assert_eq!(group.lease(), None);
     let read = group.read_barrier(ReadPolicy::ReadIndex).await;
     assert!(matches!(read, Err(Error::Timeout | Error::NotLeader { .. })), "{read:?}");
-    let refused = group.propose(batch("k", "2"), ProposalBasis::Anything).await;
+    let refused = group.propose(batch("k", "2"), ProposalPrecondition::Anything).await;
     assert!(matches!(refused, Err(Error::QuorumLost | Error::NotLeader { .. })), "{refused:?}");
 }
 
@@ -312,15 +318,15 @@ async fn a_node_with_a_failed_sync_stops_and_the_others_continue() {
     let leader = cluster.leader().await;
     let failing = cluster.processes.remove(leader);
     failing.store.fail_syncs();
-    let outcome = failing.group().propose(batch("k", "2"), ProposalBasis::Anything);
+    let outcome = failing.group().propose(batch("k", "2"), ProposalPrecondition::Anything);
     // The leader's sync fails before the followers' responses arrive, but the followers do store
     // the entry.
     let error = outcome.await.unwrap_err();
     assert!(error.is_outcome_unknown(), "{error}");
-    eventually(|| failing.node().failure()).await.expect("the failure is known");
+    eventually(|| failing.node().storage_failure()).await.expect("the failure is known");
     eventually(|| (role(&failing) == Role::Stopped).then_some(())).await.expect("it stops");
     assert!(!failing.group().is_stopped_by_full_disk());
-    let refused = failing.group().propose(batch("k", "3"), ProposalBasis::Anything).await;
+    let refused = failing.group().propose(batch("k", "3"), ProposalPrecondition::Anything).await;
     assert!(refused.is_err());
     cluster.put("after", "1").await;
     assert_eq!(cluster.wait_for_convergence().await[&b"k"[..]], b"2");
@@ -335,7 +341,11 @@ async fn a_replica_reports_that_a_full_disk_stopped_it() {
     let group = process.group();
     let value = "x".repeat(200);
     for key in 0..10_000 {
-        if group.propose(batch(&key.to_string(), &value), ProposalBasis::Anything).await.is_err() {
+        if group
+            .propose(batch(&key.to_string(), &value), ProposalPrecondition::Anything)
+            .await
+            .is_err()
+        {
             break;
         }
     }
@@ -365,7 +375,7 @@ async fn one_node_serves_several_shards_with_one_sync() {
     let waiting: Vec<_> = (0..50)
         .flat_map(|number| {
             groups.iter().map(move |group| {
-                group.propose(batch(&format!("k{number}"), "1"), ProposalBasis::Anything)
+                group.propose(batch(&format!("k{number}"), "1"), ProposalPrecondition::Anything)
             })
         })
         .collect();

@@ -10,7 +10,7 @@ use aryavarth_replication::simulation::{CurrentHostGuard, Host, LatencyRanges, S
 use aryavarth_replication::testing::{Records, SimStore};
 use aryavarth_replication::{
     ClusterId, EntryIndex, Error, Group, Identity, Incarnation, Node, NodeConfig, NodeId,
-    PeerRegistry, ProposalBasis, Role, Secret, ShardId, Timing, Tls,
+    PeerRegistry, ProposalPrecondition, Role, Secret, ShardId, Timing, Tls,
 };
 use tokio::runtime::Runtime;
 use tokio::time::Instant;
@@ -21,18 +21,18 @@ pub const SHARD: ShardId = ShardId(1);
 /// How long anything may take before a test fails.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 /// The latencies of the simulated disk, in milliseconds.
-pub const PACE: LatencyRanges = LatencyRanges { sync: 2..=2, work: 0..=0 };
+pub const DISK_LATENCIES: LatencyRanges = LatencyRanges { sync: 2..=2, work: 0..=0 };
 
 /// Returns timing for tests with real connections, with timeouts so long that none expires even on
 /// a slow machine.
-pub fn without_timeouts() -> Timing {
-    Timing { heartbeat: 50, ..Timing::scaled_to(10 * TIMEOUT) }
+pub fn timing_without_timeouts() -> Timing {
+    Timing { heartbeat: 50, ..Timing::from_cluster_timeout(10 * TIMEOUT) }
 }
 
 /// Creates a simulated host whose clock matches the test's clock.
 fn new_host() -> Host {
     let test = Host::current().expect("the cluster is simulated");
-    Host::new(test.random(), test.now(), 1_000_000, PACE)
+    Host::new(test.random(), test.now(), 1_000_000, DISK_LATENCIES)
 }
 
 /// The real or simulated runtime that executes a node's tasks.
@@ -147,7 +147,7 @@ impl Drop for Process {
 /// Returns the configuration of node `number`, with an address and port that no other test uses.
 pub fn config(number: u8, port: u16) -> NodeConfig {
     // Install the panic hook here, because every test calls this function for each of its nodes.
-    aryavarth_testkit::exit_on_panic_in(|| tokio::task::try_id().is_some());
+    aryavarth_testkit::exit_on_panic_if(|| tokio::task::try_id().is_some());
     NodeConfig {
         identity: Identity {
             cluster: ClusterId(0xC1),
@@ -163,7 +163,7 @@ pub fn config(number: u8, port: u16) -> NodeConfig {
     }
 }
 
-pub fn port() -> u16 {
+pub fn allocate_port() -> u16 {
     aryavarth_testkit::free_port("127.0.0.11")
 }
 
@@ -194,7 +194,7 @@ impl Cluster {
 
     pub fn without_nodes(timing: Timing) -> Cluster {
         let links = Arc::<Links>::default();
-        let host = Host::new(0, Duration::from_secs(3_600), 1_000_000, PACE);
+        let host = Host::new(0, Duration::from_secs(3_600), 1_000_000, DISK_LATENCIES);
         let network = SimNetwork::new(links.clone());
         let simulation = Some(Simulation { network, links, _host_of_test: host.make_current() });
         Cluster { processes: Vec::new(), port: 1, tls: None, timing, simulation }
@@ -202,12 +202,12 @@ impl Cluster {
 
     /// Starts `size` nodes that form one group over real connections.
     pub async fn start_with_sockets(size: u8) -> Cluster {
-        Cluster::on_sockets_with(size, None, without_timeouts()).await
+        Cluster::on_sockets_with(size, None, timing_without_timeouts()).await
     }
 
     pub async fn on_sockets_with(size: u8, tls: Option<Tls>, timing: Timing) -> Cluster {
         let cluster =
-            Cluster { processes: Vec::new(), port: port(), tls, timing, simulation: None };
+            Cluster { processes: Vec::new(), port: allocate_port(), tls, timing, simulation: None };
         cluster.bootstrap(size).await
     }
 
@@ -279,7 +279,7 @@ impl Cluster {
         let deadline = Instant::now() + TIMEOUT;
         loop {
             let leader = self.processes[self.leader().await].group();
-            match leader.propose(batch(key, value), ProposalBasis::Anything).await {
+            match leader.propose(batch(key, value), ProposalPrecondition::Anything).await {
                 Ok(index) => return index,
                 Err(error) => assert!(Instant::now() < deadline, "no write went through: {error}"),
             }
@@ -335,7 +335,7 @@ pub fn role(process: &Process) -> Role {
 
 #[test]
 fn a_panic_in_a_task_fails_the_test() {
-    aryavarth_testkit::assert_panic_ends_program("a_panic_in_a_task_fails_the_test", || {
+    aryavarth_testkit::assert_panic_exits_process("a_panic_in_a_task_fails_the_test", || {
         Runtime::new().unwrap().block_on(async {
             let cluster = Cluster::start_with_sockets(1).await;
             let ignore_panic = async {

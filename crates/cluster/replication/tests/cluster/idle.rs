@@ -14,7 +14,7 @@ const GROUPS: u16 = 128;
 async fn idle_cluster(groups: u16) -> Cluster {
     let mut cluster = Cluster::without_nodes(Timing::default());
     for number in 1..=3 {
-        cluster.start_node(cluster.config(number), SimStore::for_many_groups(SHARD)).await;
+        cluster.start_node(cluster.config(number), SimStore::with_large_segments(SHARD)).await;
     }
     let members: Vec<_> = cluster.processes.iter().map(|it| (it.id(), it.address())).collect();
     for process in cluster.processes.iter().rev() {

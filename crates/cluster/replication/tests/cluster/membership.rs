@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use aryavarth_replication::{Error, MemberRole, NodeId, ProposalBasis, Role};
+use aryavarth_replication::{Error, MemberRole, NodeId, ProposalPrecondition, Role};
 
 use crate::harness::{Cluster, SHARD, batch, eventually, role, wait_caught_up};
 
@@ -102,7 +102,7 @@ async fn a_replica_that_returns_empty_votes_as_before() {
         group.set_voters(&voters).await
     });
     moved.await.unwrap();
-    leader.group().propose(batch("k", "2"), ProposalBasis::Anything).await.unwrap();
+    leader.group().propose(batch("k", "2"), ProposalPrecondition::Anything).await.unwrap();
     let node = back.node();
     back.run(async move {
         node.remove_group(SHARD).await.unwrap();
@@ -147,7 +147,7 @@ async fn the_next_leader_completes_a_membership_change() {
     assert!(begun.await.unwrap(), "the change takes longer than no time");
     let to = next.id();
     let group = old.group();
-    old.run(async move { group.transfer(to).await }).await.unwrap();
+    old.run(async move { group.transfer_leadership_to(to).await }).await.unwrap();
     eventually(|| next.group().is_leader().then_some(())).await.expect("it leads");
     let role = || {
         let status = next.group().status();
@@ -158,10 +158,12 @@ async fn the_next_leader_completes_a_membership_change() {
     let is_half_done = || (role() == (true, half_done.clone())).then_some(());
     eventually(is_half_done).await.unwrap_or_else(|| panic!("{:?}", role()));
     let group = next.group();
-    next.run(async move { group.finish_change().await }).await.unwrap();
+    next.run(async move { group.finish_joint_consensus().await }).await.unwrap();
     // The reported status can lag slightly behind the group's actual state.
     let is_whole = || (role() == (false, voters.clone())).then_some(());
     eventually(is_whole).await.unwrap_or_else(|| panic!("{:?}", role()));
     let group = next.group();
-    next.run(async move { group.finish_change().await }).await.expect("nothing is left to do");
+    next.run(async move { group.finish_joint_consensus().await })
+        .await
+        .expect("nothing is left to do");
 }

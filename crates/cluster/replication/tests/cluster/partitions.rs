@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use aryavarth_replication::ProposalBasis;
+use aryavarth_replication::ProposalPrecondition;
 use tokio::time::Instant;
 
 use crate::harness::{Cluster, Process, TIMEOUT, batch, eventually};
@@ -18,7 +18,7 @@ async fn two_of_five_are_no_majority() {
         cluster.kill(0);
     }
     let committed = keep.group().status().committed;
-    let proposal = keep.group().propose(batch("k", "2"), ProposalBasis::Anything);
+    let proposal = keep.group().propose(batch("k", "2"), ProposalPrecondition::Anything);
     let outcome = tokio::time::timeout(Duration::from_secs(2), proposal).await;
     assert!(!matches!(outcome, Ok(Ok(_))), "acknowledged by two of five");
     assert_eq!(keep.group().status().committed, committed);
@@ -42,7 +42,7 @@ async fn a_leader_that_reaches_a_minority_is_replaced() {
         cluster.processes.iter().find(leads)
     };
     let next = eventually(other).await.expect("another one is elected");
-    next.group().propose(batch("k", "2"), ProposalBasis::Anything).await.unwrap();
+    next.group().propose(batch("k", "2"), ProposalPrecondition::Anything).await.unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -54,10 +54,10 @@ async fn an_isolated_leader_returns_without_an_election() {
     let others = [&cluster.processes[(place + 1) % 3], &cluster.processes[(place + 2) % 3]];
     cluster.cut_links(old, &others);
     // The isolated leader may still accept a write, but can never acknowledge it.
-    let lost = old.group().propose(batch("k", "lost"), ProposalBasis::Anything);
+    let lost = old.group().propose(batch("k", "lost"), ProposalPrecondition::Anything);
     let next = eventually(|| others.iter().find(|other| other.group().is_leader()));
     let next = next.await.expect("the others elect a leader");
-    next.group().propose(batch("k", "2"), ProposalBasis::Anything).await.unwrap();
+    next.group().propose(batch("k", "2"), ProposalPrecondition::Anything).await.unwrap();
     let term = next.group().status().leadership.term;
     tokio::time::sleep(Duration::from_secs(1)).await;
     cluster.restore_links();

@@ -13,7 +13,7 @@ use aryavarth_topology::status::UnreachableCause;
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, IsCa, KeyPair};
 use rustls::pki_types::PrivateKeyDer;
 
-use crate::harness::{Cluster, Process, SHARD, TIMEOUT, eventually, without_timeouts};
+use crate::harness::{Cluster, Process, SHARD, TIMEOUT, eventually, timing_without_timeouts};
 
 async fn start(config: NodeConfig) -> Process {
     Process::start_on_sockets(config, SimStore::new(SHARD)).await
@@ -29,7 +29,8 @@ async fn hello(from: &Process, to: &Process) -> Result<aryavarth_replication::Id
 async fn diagnose(from: &Process, expected: u64, to: &Process) -> Option<UnreachableCause> {
     let node = from.node();
     let address = to.address();
-    from.run(async move { node.diagnose(NodeId(expected), &address, TIMEOUT).await }).await
+    from.run(async move { node.diagnose_connection(NodeId(expected), &address, TIMEOUT).await })
+        .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -69,7 +70,7 @@ async fn a_probe_finds_what_is_wrong_with_the_process_at_an_address() {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_probe_finds_whose_certificate_is_rejected() {
     let (ours, foreign) = certificates();
-    let cluster = Cluster::on_sockets_with(1, Some(ours), without_timeouts()).await;
+    let cluster = Cluster::on_sockets_with(1, Some(ours), timing_without_timeouts()).await;
     let member = &cluster.processes[0];
     let other = start(NodeConfig { tls: Some(foreign), ..cluster.config(2) }).await;
     assert_eq!(diagnose(member, 2, &other).await, Some(UnreachableCause::CertificateRejected));
@@ -129,7 +130,7 @@ async fn silent_connections_are_limited_and_nodes_can_still_connect() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_handshake_ends_after_five_cluster_timeouts() {
-    let timing = Timing { unit: 100, ..without_timeouts() };
+    let timing = Timing { unit: 100, ..timing_without_timeouts() };
     let cluster = Cluster::on_sockets_with(1, None, timing).await;
     let began = tokio::time::Instant::now();
     let mut stream = TcpStream::connect(cluster.processes[0].address()).unwrap();
@@ -239,7 +240,7 @@ fn certificates() -> (Tls, Tls) {
 #[tokio::test(flavor = "multi_thread")]
 async fn with_certificates_only_nodes_with_a_valid_one_connect() {
     let (ours, foreign) = certificates();
-    let cluster = Cluster::on_sockets_with(3, Some(ours), without_timeouts()).await;
+    let cluster = Cluster::on_sockets_with(3, Some(ours), timing_without_timeouts()).await;
     cluster.put("k", "1").await;
     cluster.wait_for_convergence().await;
     let member = &cluster.processes[0];

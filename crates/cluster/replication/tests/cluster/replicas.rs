@@ -16,7 +16,7 @@ use aryavarth::disk::sim::{CrashPlan, SimDisk};
 use aryavarth::{Durability, KvStore, Options, WriteBatch};
 use aryavarth_replication::engine::{EngineStore, ShardResolver};
 use aryavarth_replication::entry_log::{EntryId, EntryIndex, NewEntry, Payload, ShardId, Term};
-use aryavarth_replication::store::{NodeStore, ShardData, ShardInstall};
+use aryavarth_replication::store::{NodeStore, ShardData, SnapshotInstaller};
 use aryavarth_replication::{EntryLog, NodeId, split};
 use parking_lot::Mutex;
 use proptest::prelude::*;
@@ -116,14 +116,14 @@ struct Node {
     /// The shards that this node knows to exist.
     open: Arc<Mutex<BTreeSet<ShardId>>>,
     /// The snapshots that this node is receiving, each with its base entry.
-    incoming: BTreeMap<ShardId, (Box<dyn ShardInstall>, EntryId)>,
+    incoming: BTreeMap<ShardId, (Box<dyn SnapshotInstaller>, EntryId)>,
     /// Replicas that an aborted snapshot has left inconsistent, each with the entry that it must
     /// apply to become consistent again.
     mixed: BTreeMap<ShardId, EntryIndex>,
 }
 
 fn open(disk: SimDisk, open: Arc<Mutex<BTreeSet<ShardId>>>) -> Node {
-    let options = Options::tiny().durability(Durability::Os).disk(Arc::new(disk.clone()));
+    let options = Options::tiny_for_tests().durability(Durability::Os).disk(Arc::new(disk.clone()));
     let store = KvStore::open_with("/store", options).unwrap();
     let known = Arc::clone(&open);
     let owner: ShardResolver = Arc::new(move |key| {
@@ -224,7 +224,7 @@ impl World {
             node
         };
         let blank = (first, Arc::default(), Values::new());
-        let options = Options::tiny().disk(Arc::new(SimDisk::new()));
+        let options = Options::tiny_for_tests().disk(Arc::new(SimDisk::new()));
         World {
             committed: BTreeMap::from([(ShardId(1), vec![blank])]),
             leader: ManuallyDrop::new(KvStore::open_with("/store", options).unwrap()),
@@ -269,7 +269,7 @@ impl World {
             return;
         }
         let voters = [(NodeId(1), "10.0.0.1:1".to_owned())];
-        let batch = split::split_write_batch(&self.leader, from, into, &voters).unwrap();
+        let batch = split::build_split_batch(&self.leader, from, into, &voters).unwrap();
         let before = self.committed[&from].last().unwrap().2.clone();
         let end = open.range(into..).next().map_or(SHARDS.end, |next| next.0);
         let (goes, stays) =

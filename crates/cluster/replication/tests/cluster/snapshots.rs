@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use aryavarth::WriteBatch;
 use aryavarth_replication::simulation::{LatencyRanges, MessageKind};
-use aryavarth_replication::{EntryIndex, NodeId, ProposalBasis, Urgency};
+use aryavarth_replication::{EntryIndex, NodeId, ProposalPrecondition, SnapshotUrgency};
 
-use crate::harness::{Cluster, PACE, Process, batch, eventually, wait_caught_up};
+use crate::harness::{Cluster, DISK_LATENCIES, Process, batch, eventually, wait_caught_up};
 
 async fn purge_all(process: &Process) -> EntryIndex {
     let group = process.group();
@@ -22,7 +22,10 @@ async fn a_new_node_catches_up_by_snapshot_during_writes() {
     let mut cluster = Cluster::start(3).await;
     for number in 0..500 {
         let leader = cluster.processes[cluster.leader().await].group();
-        leader.propose(batch(&format!("k{number}"), "1"), ProposalBasis::Anything).await.unwrap();
+        leader
+            .propose(batch(&format!("k{number}"), "1"), ProposalPrecondition::Anything)
+            .await
+            .unwrap();
     }
     cluster.wait_for_convergence().await;
     for process in &cluster.processes {
@@ -40,7 +43,7 @@ async fn a_new_node_catches_up_by_snapshot_during_writes() {
             for number in 0..300 {
                 let mut batch = WriteBatch::new();
                 batch.set(format!("k{number}"), "2").remove(format!("k{}", 499 - number / 2));
-                group.propose(Arc::new(batch), ProposalBasis::Anything).await.unwrap();
+                group.propose(Arc::new(batch), ProposalPrecondition::Anything).await.unwrap();
             }
         })
     };
@@ -73,7 +76,7 @@ async fn a_snapshot_removes_keys_that_were_deleted_meanwhile() {
         let mut batch = WriteBatch::new();
         batch.remove(format!("old-{number}")).set(format!("new-{number}"), "1");
         let leader = cluster.processes[cluster.leader().await].group();
-        leader.propose(Arc::new(batch), ProposalBasis::Anything).await.unwrap();
+        leader.propose(Arc::new(batch), ProposalPrecondition::Anything).await.unwrap();
     }
     cluster.wait_for_convergence().await;
     for process in &cluster.processes {
@@ -102,14 +105,14 @@ async fn a_snapshot_is_installed_after_its_sender_has_failed() {
     let mut batch = WriteBatch::new();
     batch.remove("removed").set("k", "2");
     let leader = cluster.processes[cluster.leader().await].group();
-    leader.propose(Arc::new(batch), ProposalBasis::Anything).await.unwrap();
+    leader.propose(Arc::new(batch), ProposalPrecondition::Anything).await.unwrap();
     cluster.wait_for_convergence().await;
     for process in &cluster.processes {
         purge_all(process).await;
     }
     let slow = 3 * cluster.timing.election_max;
     let receiver = cluster.start_node(config, store).await;
-    receiver.set_latencies(LatencyRanges { work: slow..=slow, ..PACE });
+    receiver.set_latencies(LatencyRanges { work: slow..=slow, ..DISK_LATENCIES });
     let receiver = receiver.group();
     let is_complete = || cluster.links().arrived.lock().get(&MessageKind::SnapshotEnd).copied();
     eventually(is_complete).await.expect("a snapshot comes");
@@ -118,7 +121,7 @@ async fn a_snapshot_is_installed_after_its_sender_has_failed() {
     // Wait long enough for the remaining node to start an election.
     tokio::time::sleep(Duration::from_millis(2 * cluster.timing.election_max)).await;
     assert!(receiver.status().purged.is_none(), "the installation is still under way");
-    cluster.processes[1].set_latencies(PACE);
+    cluster.processes[1].set_latencies(DISK_LATENCIES);
     cluster.put("k", "3").await;
     let records = cluster.wait_for_convergence().await;
     assert_eq!(records, [(b"k".to_vec(), b"3".to_vec())].into());
@@ -207,7 +210,8 @@ async fn a_new_replica_does_not_need_the_corrupt_entries_of_the_only_voter() {
 #[tokio::test(start_paused = true)]
 async fn snapshots_become_more_urgent_with_each_missing_voter() {
     let mut cluster = Cluster::start(5).await;
-    for urgency in [Urgency::Routine, Urgency::Degraded, Urgency::Critical] {
+    for urgency in [SnapshotUrgency::Routine, SnapshotUrgency::Degraded, SnapshotUrgency::Critical]
+    {
         cluster.put("key", "2").await;
         tokio::time::sleep(Duration::from_secs(2)).await;
         let leader = cluster.leader().await;

@@ -60,10 +60,10 @@ fn print_steady_state_table() -> Result<()> {
     );
     println!("|---:|---:|---:|---:|---:|---:|---:|---:|");
     for (nodes, shards) in SIZES {
-        let model = Model::converged(nodes, shards, FACTOR, COPYING)?;
+        let model = Model::new_converged(nodes, shards, FACTOR, COPYING)?;
         let topology = model.topology();
         let record = topology.encode();
-        let observed = model.observed();
+        let observed = model.observed_cluster();
         let times = [
             time(|| topology.encode()),
             time(|| Topology::decode(&record)),
@@ -95,10 +95,10 @@ fn print_convergence_table() -> Result<()> {
             continue;
         }
         let row = |what: &str, run| row_of(&nodes.to_string(), shards, what, run);
-        let fresh = || Model::converged(nodes, shards, FACTOR, COPYING);
+        let fresh = || Model::new_converged(nodes, shards, FACTOR, COPYING);
         let mut model = fresh()?;
         let partners = model.peer_count(nodes / 2);
-        model.lose_node(nodes / 2);
+        model.mark_node_lost(nodes / 2);
         row(&format!("a node is lost that had {partners} partners"), model.converge()?);
         let mut model = fresh()?;
         model.join()?;
@@ -107,7 +107,7 @@ fn print_convergence_table() -> Result<()> {
         model.set_state(nodes / 2, NodeState::Draining)?;
         row("a node is drained", model.converge()?);
     }
-    let mut model = Model::converged(90, 1024, FACTOR, COPYING)?;
+    let mut model = Model::new_converged(90, 1024, FACTOR, COPYING)?;
     (90..100).try_for_each(|_| model.join())?;
     row_of("90 to 100", 1024, "ten nodes are added at once", model.converge()?);
     Ok(())

@@ -16,10 +16,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use aryavarth_topology::{
-    ClusterId, Error, Incarnation, LeaderChoice, META_GROUP, Membership, NewNode, NodeId, NodeSet,
-    NodeState, ObservedCluster, Reachability, ReconcileLimits, ReconcileStep, ReplicationFactor,
-    Result, ShardCount, ShardId, ShardObservation, Topology, TopologyChange, balance_leaders,
-    desired_placement, next_step,
+    ClusterId, Error, Incarnation, LeaderCandidates, META_GROUP, MembershipState, NewNode, NodeId,
+    NodeSet, NodeState, ObservedCluster, Reachability, ReconcileLimits, ReconcileStep,
+    ReplicationFactor, Result, ShardCount, ShardId, ShardObservation, Topology, TopologyChange,
+    balance_leaders, desired_placement, next_step,
 };
 
 /// The same reconciler limits that the server uses.
@@ -81,7 +81,7 @@ fn new_node(id: NodeId) -> Result<NewNode> {
 impl Model {
     /// Builds a fully converged cluster of `nodes` nodes. It is grown from a single node in at most
     /// a hundred increments, because which nodes share groups depends on the cluster's history.
-    pub fn converged(
+    pub fn new_converged(
         nodes: u64,
         shards: u16,
         factor: u8,
@@ -101,10 +101,10 @@ impl Model {
             }
         }
         let placement = desired_placement(&topology);
-        let choice = |(shard, voters): (&ShardId, &NodeSet)| LeaderChoice {
+        let choice = |(shard, voters): (&ShardId, &NodeSet)| LeaderCandidates {
             candidates: voters.clone(),
             weight: u64::from(*shard != META_GROUP),
-            ..LeaderChoice::default()
+            ..LeaderCandidates::default()
         };
         let leaders = balance_leaders(&placement.iter().map(choice).collect::<Vec<_>>());
         let mut observed = ObservedCluster::default();
@@ -115,7 +115,7 @@ impl Model {
                 unfit: NodeSet::new(),
                 voters,
                 learners: NodeSet::new(),
-                membership: Membership::Stable,
+                membership: MembershipState::Stable,
                 split_off: BTreeSet::new(),
             };
             observed.shards.insert(shard, observation);
@@ -138,12 +138,12 @@ impl Model {
         shared.len().saturating_sub(1)
     }
 
-    pub fn observed(&self) -> ObservedCluster {
+    pub fn observed_cluster(&self) -> ObservedCluster {
         self.observed.clone()
     }
 
     /// Marks a node as permanently lost, and elects new leaders for the groups that it led.
-    pub fn lose_node(&mut self, node: u64) {
+    pub fn mark_node_lost(&mut self, node: u64) {
         let node = NodeId(node);
         self.observed.nodes.insert(node, Reachability::Lost);
         let mut led = BTreeMap::<NodeId, usize>::new();

@@ -32,7 +32,7 @@ const KIND: u8 = b'T';
 
 impl Topology {
     pub fn encode(&self) -> Vec<u8> {
-        let mut writer = Writer::new([topology::version(self), KIND]);
+        let mut writer = Writer::new([topology::encoding_version(self), KIND]);
         topology::write(&mut writer, self);
         writer.finish()
     }
@@ -45,10 +45,10 @@ impl Topology {
     pub fn decode(bytes: &[u8]) -> Result<Topology> {
         let what = "a topology";
         let mut reader = Reader::new(bytes, what);
-        let version = reader.u8()?;
-        let kind = reader.u8()?;
+        let version = reader.read_u8()?;
+        let kind = reader.read_u8()?;
         if version == 0 || kind != KIND {
-            return Err(reader.malformed("not a topology"));
+            return Err(reader.malformed_error("not a topology"));
         }
         if version > VERSION {
             return Err(Error::NewerVersion { what, found: version });

@@ -6,12 +6,12 @@ use proptest::prelude::*;
 use super::*;
 use crate::node::{NodeId, NodeState};
 use crate::shards::ShardId;
-use crate::testing::{active_topology, any_change, set_node_state, single_node_topology};
+use crate::testing::{active_topology, arbitrary_change, set_node_state, single_node_topology};
 use crate::topology::TopologyChange;
 
 /// Generates a topology by applying a random sequence of changes.
 fn any_topology() -> impl Strategy<Value = Topology> {
-    proptest::collection::vec(any_change(), 0..40).prop_map(|changes| {
+    proptest::collection::vec(arbitrary_change(), 0..40).prop_map(|changes| {
         let mut topology = active_topology(3, 3, &[Some("a"), None, Some("b")]);
         for change in &changes {
             let _ = topology.apply(change); // what is refused changes nothing

@@ -21,38 +21,38 @@ use crate::shards::{ShardCount, ShardId};
 use crate::topology::{Epoch, Replicas, Topology};
 
 pub(super) fn write(writer: &mut Writer, topology: &Topology) {
-    writer.u64(topology.epoch.0);
-    writer.u64(topology.cluster.0);
+    writer.write_u64(topology.epoch.0);
+    writer.write_u64(topology.cluster.0);
     let shards = topology.shards;
-    writer.u16(shards.max_shards().get());
+    writer.write_u16(shards.max_shards().get());
     if let Sharding::Growing(_) = shards.sharding() {
-        writer.count(shards.count() - 1);
-        shards.shards().skip(1).for_each(|shard| writer.u16(shard.0));
+        writer.write_count(shards.count() - 1);
+        shards.shards().skip(1).for_each(|shard| writer.write_u16(shard.0));
     }
     writer.write_replication_factor(topology.factor);
-    writer.node(topology.next_node);
-    writer.count(topology.nodes.len());
+    writer.write_node_id(topology.next_node);
+    writer.write_count(topology.nodes.len());
     for node in topology.nodes() {
-        writer.node(node.id);
-        writer.u64(node.incarnation.0);
-        writer.address(&node.client);
-        writer.address(&node.peer);
+        writer.write_node_id(node.id);
+        writer.write_u64(node.incarnation.0);
+        writer.write_address(&node.client);
+        writer.write_address(&node.peer);
         writer.write_node_state(node.state);
-        writer.zone(node.zone.as_ref());
+        writer.write_zone(node.zone.as_ref());
     }
     for (_, group) in topology.groups() {
         writer.write_node_set(&group.voters);
-        writer.option(group.running.as_ref(), Writer::write_move);
-        writer.option(group.pinned, Writer::node);
+        writer.write_option(group.running.as_ref(), Writer::write_move);
+        writer.write_option(group.pinned, Writer::write_node_id);
     }
-    writer.count(topology.settings.len());
+    writer.write_count(topology.settings.len());
     for (name, value) in &topology.settings {
-        writer.text(name);
-        writer.text(value);
+        writer.write_str(name);
+        writer.write_str(value);
     }
 }
 
-pub(super) fn version(topology: &Topology) -> u8 {
+pub(super) fn encoding_version(topology: &Topology) -> u8 {
     match topology.shards.sharding() {
         Sharding::Fixed(_) => 1,
         Sharding::Growing(_) => 2,
@@ -60,16 +60,17 @@ pub(super) fn version(topology: &Topology) -> u8 {
 }
 
 pub(super) fn read(reader: &mut Reader<'_>, version: u8) -> Result<Topology> {
-    let epoch = Epoch(reader.u64()?);
-    let cluster = ClusterId(reader.u64()?);
-    let most = reader.u16()?;
-    let most = ShardCount::new(most).map_err(|_| reader.malformed("invalid number of shards"))?;
+    let epoch = Epoch(reader.read_u64()?);
+    let cluster = ClusterId(reader.read_u64()?);
+    let most = reader.read_u16()?;
+    let most =
+        ShardCount::new(most).map_err(|_| reader.malformed_error("invalid number of shards"))?;
     let shards = match version {
         1 => ShardMap::from(most),
         _ => open_shards(reader, most)?,
     };
     let factor = reader.read_replication_factor()?;
-    let next_node = reader.node()?;
+    let next_node = reader.read_node_id()?;
     let nodes = nodes(reader)?;
     let groups = shards.groups();
     let groups = groups.map(|shard| Ok((shard, group(reader)?))).collect::<Result<_>>()?;
@@ -81,9 +82,9 @@ fn open_shards(reader: &mut Reader<'_>, most: ShardCount) -> Result<ShardMap> {
     let mut shards = Sharding::Growing(most).initial_map();
     let mut last = ShardId(1);
     reader.read_sequence(|reader| {
-        let shard = ShardId(reader.u16()?);
+        let shard = ShardId(reader.read_u16()?);
         if shard <= last || shard.0 > most.get() {
-            return Err(reader.malformed("a shard out of order"));
+            return Err(reader.malformed_error("a shard out of order"));
         }
         last = shard;
         shards.add_shard(shard);
@@ -96,12 +97,12 @@ fn nodes(reader: &mut Reader<'_>) -> Result<BTreeMap<crate::node::NodeId, Node>>
     let mut nodes = BTreeMap::new();
     reader.read_sequence(|reader| {
         let node = Node {
-            id: reader.node()?,
-            incarnation: Incarnation(reader.u64()?),
-            client: reader.address()?,
-            peer: reader.address()?,
+            id: reader.read_node_id()?,
+            incarnation: Incarnation(reader.read_u64()?),
+            client: reader.read_address()?,
+            peer: reader.read_address()?,
             state: reader.read_node_state()?,
-            zone: reader.zone()?,
+            zone: reader.read_zone()?,
         };
         in_order(reader, &nodes, &node.id)?;
         nodes.insert(node.id, node);
@@ -113,16 +114,16 @@ fn nodes(reader: &mut Reader<'_>) -> Result<BTreeMap<crate::node::NodeId, Node>>
 fn group(reader: &mut Reader<'_>) -> Result<Replicas> {
     Ok(Replicas {
         voters: reader.read_node_set()?,
-        running: reader.option(Reader::read_move)?,
-        pinned: reader.option(Reader::node)?,
+        running: reader.read_option(Reader::read_move)?,
+        pinned: reader.read_option(Reader::read_node_id)?,
     })
 }
 
 fn settings(reader: &mut Reader<'_>) -> Result<BTreeMap<String, String>> {
     let mut settings = BTreeMap::new();
     reader.read_sequence(|reader| {
-        let name = reader.text()?.to_owned();
-        let value = reader.text()?.to_owned();
+        let name = reader.read_str()?.to_owned();
+        let value = reader.read_str()?.to_owned();
         in_order(reader, &settings, &name)?;
         settings.insert(name, value);
         Ok(())
@@ -133,7 +134,7 @@ fn settings(reader: &mut Reader<'_>) -> Result<BTreeMap<String, String>> {
 /// Fails unless `key` sorts after every key in `before`.
 fn in_order<K: Ord, V>(reader: &Reader<'_>, before: &BTreeMap<K, V>, key: &K) -> Result<()> {
     match before.last_key_value().is_some_and(|(last, _)| last >= key) {
-        true => Err(reader.malformed("entries out of order")),
+        true => Err(reader.malformed_error("entries out of order")),
         false => Ok(()),
     }
 }

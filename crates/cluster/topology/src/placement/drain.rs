@@ -30,7 +30,7 @@ pub fn check_drain(topology: &Topology, node: NodeId) -> Result<()> {
     }
     let mut without = topology.clone();
     without.apply(&TopologyChange::ForceDrain { node })?;
-    let gone = topology.nodes_in(NodeState::Gone);
+    let gone = topology.nodes_in_state(NodeState::Gone);
     let groups = topology.groups().zip(desired_placement(&without).into_values());
     let losses = groups.filter_map(|((shard, group), wanted)| {
         let now = copies(topology, shard, group, &gone);

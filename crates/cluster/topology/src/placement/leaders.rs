@@ -21,7 +21,7 @@ use crate::placement::weights::rebalance_threshold;
 
 /// The input to leader balancing for one group: its eligible leaders, current leader and load.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct LeaderChoice {
+pub struct LeaderCandidates {
     pub candidates: NodeSet,
     /// The leader pinned by an operator. It is honored only if it is one of the candidates.
     pub pinned: Option<NodeId>,
@@ -34,7 +34,7 @@ pub struct LeaderChoice {
 /// Computes a balanced leader for each group, or `None` for a group without candidates.
 ///
 /// Balancing never moves a pinned leader, or the leader of a group that serves no clients.
-pub fn balance_leaders(choices: &[LeaderChoice]) -> Vec<Option<NodeId>> {
+pub fn balance_leaders(choices: &[LeaderCandidates]) -> Vec<Option<NodeId>> {
     let mut spread = Spread::new(choices);
     while spread.improve() {}
     spread.leaders
@@ -46,7 +46,7 @@ pub fn balance_leaders(choices: &[LeaderChoice]) -> Vec<Option<NodeId>> {
 /// An overloaded node is relieved by a chain of transfers that ends at a node with spare capacity.
 /// Each transfer shortens the chain for the busiest such node without making any other node equally
 /// busy, so repeatedly calling this function and executing the transfer always terminates.
-pub fn next_transfer(choices: &[LeaderChoice]) -> Option<(usize, NodeId)> {
+pub fn next_transfer(choices: &[LeaderCandidates]) -> Option<(usize, NodeId)> {
     let spread = Spread::new(choices);
     let mut chosen = spread.leaders.iter().zip(choices).enumerate();
     let misplaced = chosen.find_map(|(index, (leader, choice))| {
@@ -59,7 +59,7 @@ pub fn next_transfer(choices: &[LeaderChoice]) -> Option<(usize, NodeId)> {
 }
 
 struct Spread<'c> {
-    choices: &'c [LeaderChoice],
+    choices: &'c [LeaderCandidates],
     leaders: Vec<Option<NodeId>>,
     load: BTreeMap<NodeId, u64>,
 }
@@ -72,7 +72,7 @@ type Steps = BTreeMap<NodeId, (usize, NodeId)>;
 type Exits<'c> = BTreeMap<NodeId, Vec<(usize, &'c NodeSet)>>;
 
 impl<'c> Spread<'c> {
-    fn new(choices: &'c [LeaderChoice]) -> Spread<'c> {
+    fn new(choices: &'c [LeaderCandidates]) -> Spread<'c> {
         let candidates = choices.iter().flat_map(|choice| &choice.candidates);
         let mut spread = Spread {
             choices,
@@ -216,8 +216,8 @@ mod tests {
         ids.iter().copied().map(NodeId).collect()
     }
 
-    fn choice(candidates: &[u64], current: Option<u64>) -> LeaderChoice {
-        LeaderChoice {
+    fn choice(candidates: &[u64], current: Option<u64>) -> LeaderCandidates {
+        LeaderCandidates {
             candidates: nodes(candidates),
             current: current.map(NodeId),
             pinned: None,
@@ -257,7 +257,7 @@ mod tests {
 
     #[test]
     fn pinned_leaders_stay_and_the_others_are_spread_around_them() {
-        let pinned = LeaderChoice { pinned: Some(NodeId(1)), ..choice(&[1, 2, 3], Some(2)) };
+        let pinned = LeaderCandidates { pinned: Some(NodeId(1)), ..choice(&[1, 2, 3], Some(2)) };
         let free = choice(&[1, 2, 3], None);
         let choices = [pinned.clone(), pinned.clone(), pinned, free.clone(), free];
         assert_eq!(led(&balance_leaders(&choices)), [1, 1, 1, 2, 3]);
@@ -265,7 +265,7 @@ mod tests {
 
     #[test]
     fn the_meta_group_does_not_count() {
-        let meta = LeaderChoice { weight: 0, ..choice(&[1, 2, 3], Some(3)) };
+        let meta = LeaderCandidates { weight: 0, ..choice(&[1, 2, 3], Some(3)) };
         let shards = |leaders: [u64; 3]| leaders.map(|leader| choice(&[1, 2, 3], Some(leader)));
         let [one, two, three] = shards([1, 1, 2]);
         assert_eq!(next_transfer(&[meta.clone(), one, two, three]), Some((1, NodeId(3))));
@@ -275,7 +275,7 @@ mod tests {
         let [one, two, _] = shards([3, 2, 2]);
         assert_eq!(next_transfer(&[meta.clone(), one, two]), Some((0, NodeId(1))));
         // The meta group must still move if its current leader is no longer a candidate.
-        let leaving = LeaderChoice { candidates: nodes(&[1, 2]), ..meta };
+        let leaving = LeaderCandidates { candidates: nodes(&[1, 2]), ..meta };
         let [one, two, three] = shards([1, 2, 3]);
         assert_eq!(next_transfer(&[leaving, one, two, three]), Some((0, NodeId(1))));
     }
@@ -284,13 +284,13 @@ mod tests {
     fn only_candidates_lead() {
         let choices = [choice(&[], Some(1)), choice(&[2], Some(1))];
         assert_eq!(led(&balance_leaders(&choices)), [0, 2]);
-        let gone = LeaderChoice { pinned: Some(NodeId(9)), ..choice(&[1, 2], Some(1)) };
+        let gone = LeaderCandidates { pinned: Some(NodeId(9)), ..choice(&[1, 2], Some(1)) };
         assert_eq!(led(&balance_leaders(&[gone])), [1]);
     }
 
     /// Finds, by brute force, the lowest achievable number of groups led by the busiest node.
-    fn best_maximum(choices: &[LeaderChoice]) -> usize {
-        fn go(choices: &[LeaderChoice], load: &mut BTreeMap<NodeId, usize>) -> usize {
+    fn best_maximum(choices: &[LeaderCandidates]) -> usize {
+        fn go(choices: &[LeaderCandidates], load: &mut BTreeMap<NodeId, usize>) -> usize {
             let Some((first, rest)) = choices.split_first() else {
                 return load.values().copied().max().unwrap_or(0);
             };
@@ -311,11 +311,11 @@ mod tests {
         go(choices, &mut BTreeMap::new())
     }
 
-    fn any_choice() -> impl Strategy<Value = LeaderChoice> {
+    fn any_choice() -> impl Strategy<Value = LeaderCandidates> {
         let set = proptest::collection::btree_set((1..=4_u64).prop_map(NodeId), 0..=3);
         let weight = prop_oneof![4 => Just(1), 1 => Just(0)];
         (set, proptest::option::of((1..=4_u64).prop_map(NodeId)), weight).prop_map(
-            |(candidates, current, weight)| LeaderChoice {
+            |(candidates, current, weight)| LeaderCandidates {
                 candidates,
                 pinned: None,
                 current,
@@ -337,7 +337,7 @@ mod tests {
             groups in proptest::collection::vec(([1..10_u64, 1..10, 1..10], 1..1000_u64), 0..40),
         ) {
             let weighted = |(nodes, weight): ([u64; 3], u64)| {
-                LeaderChoice { weight, ..choice(&nodes, Some(nodes[0])) }
+                LeaderCandidates { weight, ..choice(&nodes, Some(nodes[0])) }
             };
             let mut choices: Vec<_> = groups.into_iter().map(weighted).collect();
             let mut steps = 0;
@@ -367,7 +367,7 @@ mod tests {
         fn an_even_spread_is_stable(choices in proptest::collection::vec(any_choice(), 0..20)) {
             let leaders = balance_leaders(&choices);
             let balanced: Vec<_> = choices.into_iter().zip(&leaders)
-                .map(|(choice, &current)| LeaderChoice { current, ..choice })
+                .map(|(choice, &current)| LeaderCandidates { current, ..choice })
                 .collect();
             prop_assert_eq!(balance_leaders(&balanced), leaders);
         }
@@ -386,7 +386,7 @@ mod tests {
                 steps += 1;
                 prop_assert!(steps <= 4 * choices.len());
             }
-            let weighs = |choice: &&LeaderChoice| choice.weight > 0;
+            let weighs = |choice: &&LeaderCandidates| choice.weight > 0;
             let able = choices.iter().filter(|choice| !choice.candidates.is_empty());
             let able = able.filter(weighs);
             let mut load = BTreeMap::<NodeId, usize>::new();

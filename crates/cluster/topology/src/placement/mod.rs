@@ -10,7 +10,7 @@
 //! active nodes, the largest odd number that fits. A two-node cluster therefore stores one replica
 //! of each group: two voters need both for a quorum, so losing either would stop the group.
 //! Likewise, four nodes store at most three. When a node is gone, its groups keep all their live
-//! replicas, and it stays a voter until another node can replace it ([`group_size`]). The exception
+//! replicas, and it stays a voter until another node can replace it ([`desired_voter_count`]). The exception
 //! is the meta group, which drops a node that an operator has removed if it has enough replicas
 //! without it.
 //!
@@ -51,8 +51,8 @@ use crate::shards::{META_GROUP, ShardId};
 use crate::topology::{ReplicationFactor, Topology};
 
 pub use drain::check_drain;
-pub use leaders::{LeaderChoice, balance_leaders, next_transfer};
-pub use width::desired_shard_width;
+pub use leaders::{LeaderCandidates, balance_leaders, next_transfer};
+pub use width::max_ranges_per_shard;
 
 /// Computes the desired voters of every Raft group. Moves that are in progress are treated as
 /// complete.
@@ -85,7 +85,12 @@ pub fn is_retained_as_voter(topology: &Topology, node: NodeId) -> bool {
 /// The result is normally the largest odd number that exceeds neither the replication factor nor
 /// `active`. If that would discard live replicas, some inactive voters are retained instead, so
 /// that the size stays odd.
-pub fn group_size(factor: ReplicationFactor, active: usize, kept: usize, lost: usize) -> usize {
+pub fn desired_voter_count(
+    factor: ReplicationFactor,
+    active: usize,
+    kept: usize,
+    lost: usize,
+) -> usize {
     let factor = usize::from(factor.get());
     let mut size = odd(factor.min(active));
     while size < kept.min(factor) && size + 2 <= factor.min(active + lost) {
@@ -148,12 +153,12 @@ impl Plan {
         }
         let leader_zone = topology.leader_zone().and_then(|zone| zones.get(&zone).copied());
         let weights = Weights::from_topology(topology, BalanceMetric::Bytes);
-        let gone = topology.nodes_in(NodeState::Gone);
-        let draining = topology.nodes_in(NodeState::Draining);
-        let unforced = &draining - &topology.forced_drains();
+        let gone = topology.nodes_in_state(NodeState::Gone);
+        let draining = topology.nodes_in_state(NodeState::Draining);
+        let unforced = &draining - &topology.force_draining_nodes();
         for (index, (shard, group)) in topology.groups().enumerate() {
             let outcome = group.target_voters();
-            let factor = topology.replication_factor_of(shard);
+            let factor = topology.shard_replication_factor(shard);
             let find = |id| plan.nodes.binary_search_by_key(id, |node| node.id).ok();
             let before: Vec<usize> = outcome.iter().filter_map(find).collect();
             let mut gone = &outcome & &gone;
@@ -171,8 +176,9 @@ impl Plan {
             let sound = before.len() + outcome.intersection(&unforced).count();
             let waiting = outcome.intersection(&unforced).take(lacking);
             let reserves: Vec<NodeId> = waiting.chain(&gone).copied().collect();
-            let smallest = group_size(required, plan.nodes.len(), sound, reserves.len());
-            let size = group_size(factor, plan.nodes.len(), live, gone.len()).max(smallest);
+            let smallest = desired_voter_count(required, plan.nodes.len(), sound, reserves.len());
+            let size =
+                desired_voter_count(factor, plan.nodes.len(), live, gone.len()).max(smallest);
             assert!(size <= usize::from(factor.get()), "shard {shard} exceeds its factor");
             let stays = shard == META_GROUP || (size == 1 && factor != ReplicationFactor::One);
             plan.groups.push(PlannedGroup {

@@ -14,7 +14,7 @@ fn voters_of(topology: &Topology) -> Vec<NodeSet> {
 
 /// Counts the replicas on each active node, excluding those of the meta group.
 fn loads(topology: &Topology, voters: &[NodeSet]) -> Vec<usize> {
-    let nodes = topology.nodes_in(NodeState::Active);
+    let nodes = topology.nodes_in_state(NodeState::Active);
     nodes.iter().map(|node| voters[1..].iter().filter(|set| set.contains(node)).count()).collect()
 }
 
@@ -52,7 +52,7 @@ fn how_many_voters() {
         (Three, 3, 2, 1, 3),
     ] {
         assert_eq!(
-            group_size(factor, active, kept, lost),
+            desired_voter_count(factor, active, kept, lost),
             size,
             "{factor:?} {active} {kept} {lost}"
         );
@@ -235,7 +235,7 @@ fn topologies(
 /// Finds, by brute force, the fewest new replicas needed to give every group its size and balance
 /// the nodes.
 fn fewest_additions(topology: &Topology, sizes: &[usize]) -> usize {
-    let nodes: Vec<_> = topology.nodes_in(NodeState::Active).into_iter().collect();
+    let nodes: Vec<_> = topology.nodes_in_state(NodeState::Active).into_iter().collect();
     let before: Vec<_> = topology.groups().map(|(_, group)| group.voters.clone()).collect();
     fn go(
         nodes: &[NodeId],
@@ -272,11 +272,11 @@ proptest! {
 
     #[test]
     fn rules_of_every_placement(topology in any_topology(&["a", "b", "c"])) {
-        let nodes = topology.nodes_in(NodeState::Active);
-        let gone = topology.nodes_in(NodeState::Gone);
+        let nodes = topology.nodes_in_state(NodeState::Active);
+        let gone = topology.nodes_in_state(NodeState::Gone);
         for ((shard, group), voters) in topology.groups().zip(voters_of(&topology)) {
-            let factor = topology.replication_factor_of(shard);
-            prop_assert!(voters.len() >= group_size(factor, nodes.len(), 0, 0));
+            let factor = topology.shard_replication_factor(shard);
+            prop_assert!(voters.len() >= desired_voter_count(factor, nodes.len(), 0, 0));
             prop_assert!(voters.len() <= usize::from(factor.get()));
             prop_assert_eq!(voters.len() % 2, 1);
             let required = usize::from(topology.required_replicas(shard).get());
@@ -301,7 +301,7 @@ proptest! {
     #[test]
     fn loads_are_even_and_no_replica_moves_without_need(topology in any_topology(&[])) {
         // Skip clusters that are too small to be rebalanced.
-        prop_assume!(topology.nodes_in(NodeState::Active).len() >= 3);
+        prop_assume!(topology.nodes_in_state(NodeState::Active).len() >= 3);
         let voters = voters_of(&topology);
         prop_assert!(spread_of(&loads(&topology, &voters)) <= 1);
     }
@@ -311,7 +311,7 @@ proptest! {
     #[test]
     fn few_replicas_move_without_need(topology in small_topology()) {
         let voters = voters_of(&topology);
-        let nodes = topology.nodes_in(NodeState::Active);
+        let nodes = topology.nodes_in_state(NodeState::Active);
         prop_assume!(nodes.len() >= 3 && voters.iter().all(|voters| voters.is_subset(&nodes)));
         let sizes: Vec<_> = voters.iter().map(NodeSet::len).collect();
         let added: usize = topology.groups().zip(&voters).skip(1)
@@ -324,7 +324,7 @@ proptest! {
     #[test]
     fn zones_are_as_distinct_as_can_be(topology in any_topology(&["a", "b", "c", "d"])) {
         let zone = |node: &NodeId| topology.node(*node).and_then(|node| node.zone.clone());
-        let nodes = topology.nodes_in(NodeState::Active);
+        let nodes = topology.nodes_in_state(NodeState::Active);
         let zones: BTreeSet<_> = nodes.iter().filter_map(zone).collect();
         for (voters, (_, group)) in voters_of(&topology).iter().zip(topology.groups()) {
             if !voters.is_subset(&nodes) {

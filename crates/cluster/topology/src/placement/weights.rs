@@ -44,7 +44,9 @@ impl Weights {
     /// Returns the weights that result if keys are distributed uniformly over the slots.
     pub fn uniform(map: ShardMap) -> Weights {
         let of_range = TOTAL_WEIGHT / u64::from(map.max_shards().get());
-        Weights(map.shards().map(|it| (it, of_range * u64::from(map.range_count(it)))).collect())
+        Weights(
+            map.shards().map(|it| (it, of_range * u64::from(map.slot_range_count(it)))).collect(),
+        )
     }
 
     pub fn from_topology(topology: &Topology, quantity: BalanceMetric) -> Weights {
@@ -63,8 +65,8 @@ impl Weights {
             let (first, weight) = record.range(..=shard.0).next_back()?;
             let end =
                 record.range(shard.0 + 1..).next().map_or(map.max_shards().get() + 1, |it| *it.0);
-            let part =
-                u64::from(*weight) * u64::from(map.range_count(shard)) / u64::from(end - first);
+            let part = u64::from(*weight) * u64::from(map.slot_range_count(shard))
+                / u64::from(end - first);
             Some((shard, part.max(1)))
         };
         map.shards().map(weigh).collect::<Option<_>>().map(Weights)

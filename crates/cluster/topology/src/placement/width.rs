@@ -32,7 +32,7 @@ const FEWEST_SLOTS: usize = 64;
 
 /// Returns the maximum number of slot ranges that a shard should span, given the currently active
 /// nodes.
-pub fn desired_shard_width(topology: &Topology) -> u16 {
+pub fn max_ranges_per_shard(topology: &Topology) -> u16 {
     let map = topology.shards();
     let all = map.max_shards().get();
     let active: Vec<_> = topology.nodes().filter(|it| it.state == NodeState::Active).collect();
@@ -51,7 +51,7 @@ pub fn desired_shard_width(topology: &Topology) -> u16 {
         let is_even = divides(width, all, hosts) && divides(width, all, preferred);
         width <= all.div_ceil(fewest) && (is_narrow || is_even)
     };
-    let widest = map.shards().map(|shard| map.range_count(shard)).max().unwrap_or(all);
+    let widest = map.shards().map(|shard| map.slot_range_count(shard)).max().unwrap_or(all);
     let mut width = widest;
     if width == all && fewest >= FEW_HOSTS {
         width = all.div_ceil(3);

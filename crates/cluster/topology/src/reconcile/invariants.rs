@@ -5,7 +5,7 @@
 
 use crate::node::{NodeId, NodeSet, NodeState};
 use crate::reconcile::sound_copies::MoveSafety;
-use crate::reconcile::{Membership, ReconcileStep, ShardObservation, View};
+use crate::reconcile::{MembershipState, ReconcileStep, ShardObservation, View};
 use crate::shards::ShardId;
 use crate::topology::{ReplicaMove, Replicas, TopologyChange};
 
@@ -16,7 +16,7 @@ impl View<'_> {
                 self.assert_may_begin(*shard, step)
             }
             ReconcileStep::Log(TopologyChange::RemoveNode { node }) => {
-                let is_named = self.topology.groups_of(*node).next().is_some();
+                let is_named = self.topology.groups_on_node(*node).next().is_some();
                 assert!(!is_named && !self.observed.is_member(*node), "a group lists node {node}");
             }
             ReconcileStep::Log(TopologyChange::SetNodeState { node, state: NodeState::Gone }) => {
@@ -46,14 +46,22 @@ impl View<'_> {
 
     fn stable_group(&self, shard: ShardId) -> (&Replicas, &ShardObservation) {
         let seen = &self.observed.shards[&shard];
-        assert_eq!(seen.membership, Membership::Stable, "two changes of shard {shard} at once");
+        assert_eq!(
+            seen.membership,
+            MembershipState::Stable,
+            "two changes of shard {shard} at once"
+        );
         (&self.topology.groups[&shard], seen)
     }
 
     fn assert_may_begin(&self, shard: ShardId, step: &ReplicaMove) {
         let (group, seen) = self.stable_group(shard);
         assert!(group.running.is_none(), "two moves of shard {shard} at once");
-        assert_eq!(self.move_safety(shard, &group.voters, step), MoveSafety::Safe, "shard {shard}");
+        assert_eq!(
+            self.assess_move_safety(shard, &group.voters, step),
+            MoveSafety::Safe,
+            "shard {shard}"
+        );
         let busy = self.copies_in_flight();
         let sender = step.add.first().map(|_| &seen.leader);
         for node in step.add.iter().chain(sender) {
@@ -74,7 +82,7 @@ impl View<'_> {
         // can no longer be aborted.
         if seen.voters == group.voters {
             assert_eq!(
-                self.move_safety(shard, &seen.voters, &step),
+                self.assess_move_safety(shard, &seen.voters, &step),
                 MoveSafety::Safe,
                 "shard {shard}"
             );

@@ -49,7 +49,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::node::{Node, NodeId, NodeSet, NodeState, Zone};
 use crate::placement::weights::{BalanceMetric, Weights};
-use crate::placement::{LeaderChoice, desired_placement, next_transfer};
+use crate::placement::{LeaderCandidates, desired_placement, next_transfer};
 use crate::reconcile::running_move::RunningMove;
 use crate::shards::{META_GROUP, ShardId};
 use crate::topology::{CorruptionState, Replicas, Topology, TopologyChange};
@@ -91,14 +91,14 @@ pub struct ShardObservation {
     pub caught_up: NodeSet,
     /// Members that must not become leader.
     pub unfit: NodeSet,
-    pub membership: Membership,
+    pub membership: MembershipState,
     /// Shards that were split off this one.
     pub split_off: BTreeSet<ShardId>,
 }
 
 /// Whether a Raft group is in the middle of a membership change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Membership {
+pub enum MembershipState {
     /// The newest configuration is committed.
     Stable,
     Changing,
@@ -187,9 +187,9 @@ pub fn next_step(
     view.node_state_change()
         .or_else(|| view.running_move())
         .or_else(|| view.correction())
-        .or_else(|| view.record_committed_split())
-        .or_else(|| view.new_split())
-        .or_else(|| view.new_move())
+        .or_else(|| view.committed_split_step())
+        .or_else(|| view.plan_next_split())
+        .or_else(|| view.plan_next_move())
         .or_else(|| view.leader())
         .or_else(|| view.removal())
         .inspect(|step| view.assert_allowed(step))
@@ -216,7 +216,7 @@ impl<'v> View<'v> {
         &self,
     ) -> impl Iterator<Item = (ShardId, &'v Replicas, &'v ShardObservation)> + use<'v> {
         self.observed_groups()
-            .filter(|(_, _, observation)| observation.membership == Membership::Stable)
+            .filter(|(_, _, observation)| observation.membership == MembershipState::Stable)
     }
 
     fn state(&self, node: NodeId) -> Option<NodeState> {
@@ -250,7 +250,7 @@ impl<'v> View<'v> {
     fn is_missed(&self, node: &Node) -> bool {
         let id = node.id;
         node.state == NodeState::Joining
-            || self.topology.groups_of(id).next().is_some()
+            || self.topology.groups_on_node(id).next().is_some()
             || self.observed.is_member(id)
             || desired_placement(self.topology).values().any(|voters| voters.contains(&id))
     }
@@ -264,7 +264,7 @@ impl<'v> View<'v> {
         let stays = |voter: &&NodeId| {
             **voter != node
                 && self.observed.reaches(**voter)
-                && self.topology.corruption(**voter) != Some(CorruptionState::Goes)
+                && self.topology.corruption_state(**voter) != Some(CorruptionState::Goes)
         };
         let noted = self.topology.groups().flat_map(|(_, group)| group.possible_voter_sets());
         let seen = self.observed.shards.values().map(|observation| observation.voters.clone());
@@ -275,7 +275,7 @@ impl<'v> View<'v> {
     fn running_move(&self) -> Option<ReconcileStep> {
         self.stable().find_map(|(shard, group, observation)| {
             let step = group.running.as_ref()?;
-            RunningMove { view: self, shard, group, step, observation }.next()
+            RunningMove { view: self, shard, group, step, observation }.next_step()
         })
     }
 
@@ -312,7 +312,7 @@ impl<'v> View<'v> {
 
     /// Restricts the leader candidates to those in `zone` and any pinned leader, unless the zone
     /// has no candidates.
-    fn prefer(&self, zone: &Zone, shard: ShardId, choice: &mut LeaderChoice) {
+    fn prefer(&self, zone: &Zone, shard: ShardId, choice: &mut LeaderCandidates) {
         let is_there =
             |id: &NodeId| self.topology.node(*id).is_some_and(|it| it.is_in_zone(Some(zone)));
         if shard == META_GROUP {
@@ -331,9 +331,9 @@ impl<'v> View<'v> {
         weight: u64,
         group: &Replicas,
         observation: &ShardObservation,
-    ) -> LeaderChoice {
+    ) -> LeaderCandidates {
         let able = |node: &NodeId| self.may_lead(observation, *node) && self.stays(*node);
-        let moving = group.running.is_some() || observation.membership == Membership::Changing;
+        let moving = group.running.is_some() || observation.membership == MembershipState::Changing;
         let candidates = match moving {
             true => NodeSet::from([observation.leader]),
             false => observation
@@ -344,7 +344,7 @@ impl<'v> View<'v> {
                 .collect(),
         };
         let current = Some(observation.leader);
-        LeaderChoice { candidates, pinned: group.pinned, current, weight }
+        LeaderCandidates { candidates, pinned: group.pinned, current, weight }
     }
 
     /// Returns whether a voter can become leader: it is reachable, caught up and not marked as
@@ -363,7 +363,8 @@ impl<'v> View<'v> {
     /// Returns whether a node is active and free of corruption. A corrupt node makes a poor leader,
     /// because it may be unable to send its data to new replicas.
     fn stays(&self, node: NodeId) -> bool {
-        self.state(node) == Some(NodeState::Active) && self.topology.corruption(node).is_none()
+        self.state(node) == Some(NodeState::Active)
+            && self.topology.corruption_state(node).is_none()
     }
 
     /// Returns a step that removes a gone or decommissioned node once no group refers to it.
@@ -379,7 +380,8 @@ impl<'v> View<'v> {
         };
         let mut nodes = self.topology.nodes().filter(leaves);
         let empty = nodes.find(|node| {
-            self.topology.groups_of(node.id).next().is_none() && !self.observed.is_member(node.id)
+            self.topology.groups_on_node(node.id).next().is_none()
+                && !self.observed.is_member(node.id)
         });
         empty.map(|node| ReconcileStep::Log(TopologyChange::RemoveNode { node: node.id }))
     }

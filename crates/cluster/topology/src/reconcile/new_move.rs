@@ -42,13 +42,13 @@ impl Shares {
 impl View<'_> {
     /// Returns a step that begins the most urgent move, favoring the group that can tolerate the
     /// fewest further failures.
-    pub(super) fn new_move(&self) -> Option<ReconcileStep> {
+    pub(super) fn plan_next_move(&self) -> Option<ReconcileStep> {
         let busy = self.copies_in_flight();
         let wanted = desired_placement(self.topology);
         let idle = self.stable().filter(|(_, group, _)| group.running.is_none());
         // Postpone moving a shard that is about to be split, because afterwards only part of it may
         // need to be copied.
-        let splits = self.due_splits();
+        let splits = self.pending_splits();
         let idle = idle.filter(|(shard, ..)| !splits.contains_key(shard));
         let shares = Shares::of(self.topology);
         let nothing_waits = splits.is_empty() && self.is_calm();
@@ -115,7 +115,7 @@ impl View<'_> {
             // Do not count a finished copy that is only waiting for an unreachable voter, because
             // it could hold up repairs for a long time.
             if observation.is_some_and(|observation| step.add.is_subset(&observation.caught_up))
-                && self.move_safety(shard, &group.voters, step) == MoveSafety::Waits
+                && self.assess_move_safety(shard, &group.voters, step) == MoveSafety::Waits
             {
                 continue;
             }
@@ -174,7 +174,7 @@ impl View<'_> {
 
     fn may_begin(&self, shard: ShardId, voters: &NodeSet, step: &ReplicaMove) -> bool {
         self.observed.reaches_majority(&step.resulting_voters(voters))
-            && self.move_safety(shard, voters, step) == MoveSafety::Safe
+            && self.assess_move_safety(shard, voters, step) == MoveSafety::Safe
     }
 
     /// Chooses a move that replaces one voter. `add` and `remove` are in order of preference, but

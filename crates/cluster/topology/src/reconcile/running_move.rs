@@ -31,7 +31,7 @@ pub(super) struct RunningMove<'c> {
 
 impl RunningMove<'_> {
     /// Returns the move's next step, or `None` if it must wait.
-    pub fn next(&self) -> Option<ReconcileStep> {
+    pub fn next_step(&self) -> Option<ReconcileStep> {
         let shard = self.shard;
         let outcome = self.group.target_voters();
         if self.observation.voters == outcome {
@@ -47,7 +47,7 @@ impl RunningMove<'_> {
         // Check safety only before the voters have changed. Once a new node has a vote, the move
         // can no longer be aborted.
         let safety = match self.observation.voters == *before {
-            true => self.view.move_safety(shard, before, self.step),
+            true => self.view.assess_move_safety(shard, before, self.step),
             false => MoveSafety::Safe,
         };
         if !is_known || safety == MoveSafety::Unsafe || self.cannot_succeed(&outcome) {

@@ -19,13 +19,13 @@ pub(super) enum MoveSafety {
 }
 
 impl View<'_> {
-    pub(super) fn move_safety(
+    pub(super) fn assess_move_safety(
         &self,
         shard: ShardId,
         voters: &NodeSet,
         step: &ReplicaMove,
     ) -> MoveSafety {
-        if !step.remove.is_disjoint(&self.topology.forced_drains()) {
+        if !step.remove.is_disjoint(&self.topology.force_draining_nodes()) {
             return MoveSafety::Safe;
         }
         // Require no more replicas than the group has now, so that a cluster that is too small for
@@ -55,6 +55,6 @@ impl View<'_> {
     fn is_sound(&self, node: NodeId) -> bool {
         self.state(node) != Some(NodeState::Gone)
             && self.observed.reachability(node) != Reachability::Lost
-            && self.topology.corruption(node) != Some(CorruptionState::Goes)
+            && self.topology.corruption_state(node) != Some(CorruptionState::Goes)
     }
 }

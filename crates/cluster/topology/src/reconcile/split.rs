@@ -1,6 +1,6 @@
 //! Decides when to split a shard, and at which slot range.
 //!
-//! A shard is split if it is wider than [`desired_shard_width`], or has too much data or load. It
+//! A shard is split if it is wider than [`max_ranges_per_shard`], or has too much data or load. It
 //! is normally cut in half, because shards whose widths are multiples of each other are easy to
 //! distribute evenly. Shards are never merged, and a replicated server always has exactly one.
 
@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use crate::mode::Mode;
 use crate::node::NodeState;
-use crate::placement::{desired_shard_width, group_size};
+use crate::placement::{desired_voter_count, max_ranges_per_shard};
 use crate::reconcile::{ReconcileStep, ShardObservation, View};
 use crate::shards::ShardId;
 use crate::topology::{Replicas, TopologyChange};
@@ -20,7 +20,7 @@ const MOST_UNREPORTED: usize = 4;
 
 impl View<'_> {
     /// Returns a step that records in the topology a split that a group has already committed.
-    pub(super) fn record_committed_split(&self) -> Option<ReconcileStep> {
+    pub(super) fn committed_split_step(&self) -> Option<ReconcileStep> {
         self.observed_groups().find_map(|(shard, _, observation)| {
             let is_new = |into: &&ShardId| self.topology.replicas(**into).is_none();
             // Record splits in the order in which they happened. The earliest has the highest
@@ -31,7 +31,7 @@ impl View<'_> {
     }
 
     /// Returns a step that splits the widest shard among those that are due.
-    pub(super) fn new_split(&self) -> Option<ReconcileStep> {
+    pub(super) fn plan_next_split(&self) -> Option<ReconcileStep> {
         // Do not count groups with a move in progress. A large cluster runs many moves at once, and
         // each such group has no report while it executes a step.
         let idle = self.topology.groups().filter(|(_, group)| group.running.is_none());
@@ -41,23 +41,23 @@ impl View<'_> {
             return None;
         }
         let map = self.topology.shards();
-        let due = self.due_splits().into_iter();
-        let (shard, into) = due.min_by_key(|(shard, _)| Reverse(map.range_count(*shard)))?;
+        let due = self.pending_splits().into_iter();
+        let (shard, into) = due.min_by_key(|(shard, _)| Reverse(map.slot_range_count(*shard)))?;
         Some(ReconcileStep::Split { shard, into })
     }
 
     /// Returns the shards that need splitting and are ready for it, each mapped to the id of the
     /// new shard.
-    pub(super) fn due_splits(&self) -> BTreeMap<ShardId, ShardId> {
+    pub(super) fn pending_splits(&self) -> BTreeMap<ShardId, ShardId> {
         if self.topology.mode() == Mode::Replicated {
             return BTreeMap::new();
         }
         let map = self.topology.shards();
-        let wanted = desired_shard_width(self.topology);
-        let active = self.topology.nodes_in(NodeState::Active).len();
-        let copies = group_size(self.topology.replication_factor(), active, 0, 0);
+        let wanted = max_ranges_per_shard(self.topology);
+        let active = self.topology.nodes_in_state(NodeState::Active).len();
+        let copies = desired_voter_count(self.topology.replication_factor(), active, 0, 0);
         let due = self.stable().filter_map(|(shard, group, observation)| {
-            let width = map.range_count(shard);
+            let width = map.slot_range_count(shard);
             let is_due = width > wanted || (width > 1 && self.observed.outgrown.contains(&shard));
             // If more than two shards are needed, make the very first cut at one third instead of
             // one half.
@@ -86,7 +86,9 @@ mod tests {
 
     use super::*;
     use crate::node::{Address, NodeId, NodeSet};
-    use crate::reconcile::{Membership, ObservedCluster, Reachability, ReconcileLimits, next_step};
+    use crate::reconcile::{
+        MembershipState, ObservedCluster, Reachability, ReconcileLimits, next_step,
+    };
     use crate::shard_map::{ShardMap, Sharding};
     use crate::shards::{META_GROUP, ShardCount};
     use crate::testing::{active_topology, node_set};
@@ -113,7 +115,7 @@ mod tests {
             learners: NodeSet::new(),
             caught_up: group.voters.clone(),
             unfit: NodeSet::new(),
-            membership: Membership::Stable,
+            membership: MembershipState::Stable,
             split_off: BTreeSet::new(),
         };
         let shards = topology.groups().map(|(shard, group)| (shard, observation(group))).collect();
@@ -121,7 +123,7 @@ mod tests {
     }
 
     fn step(topology: &Topology, observed: &ObservedCluster) -> Option<ReconcileStep> {
-        View { topology, observed, limits: ReconcileLimits::default() }.new_split()
+        View { topology, observed, limits: ReconcileLimits::default() }.plan_next_split()
     }
 
     /// Applies all due splits with one node per host, and returns the resulting shard widths.
@@ -144,7 +146,7 @@ mod tests {
             topology.validate().unwrap();
         }
         let shards = topology.shards();
-        shards.shards().map(|shard| shards.range_numbers(shard).unwrap().len()).collect()
+        shards.shards().map(|shard| shards.slot_range_ids(shard).unwrap().len()).collect()
     }
 
     #[test]
@@ -169,7 +171,7 @@ mod tests {
         for shard in [87, 172, 342, 428, 513, 599, 684, 770, 855, 940] {
             topology.shards.add_shard(ShardId(shard));
         }
-        assert_eq!(desired_shard_width(&topology), 86);
+        assert_eq!(max_ranges_per_shard(&topology), 86);
     }
 
     #[test]
@@ -242,7 +244,7 @@ mod tests {
             |o| _ = o.shards.remove(&ShardId(1)),
             |o| _ = o.shards.get_mut(&ShardId(1)).unwrap().caught_up.remove(&NodeId(2)),
             |o| _ = o.shards.get_mut(&ShardId(1)).unwrap().learners.insert(NodeId(9)),
-            |o| o.shards.get_mut(&ShardId(1)).unwrap().membership = Membership::Changing,
+            |o| o.shards.get_mut(&ShardId(1)).unwrap().membership = MembershipState::Changing,
         ];
         for (number, harm) in harms.into_iter().enumerate() {
             let mut observed = whole.clone();

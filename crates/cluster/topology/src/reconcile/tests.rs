@@ -7,7 +7,7 @@ use super::*;
 use crate::node::Incarnation;
 use crate::shards::META_GROUP;
 use crate::testing::{
-    active_topology, any_change, new_node, node_set, place_replicas, set_node_state,
+    active_topology, arbitrary_change, new_node, node_set, place_replicas, set_node_state,
 };
 use crate::topology::ReplicaMove;
 use crate::topology::{CorruptionState, NewNode};
@@ -33,7 +33,7 @@ fn observation(leader: u64, voters: &[u64], learners: &[u64], behind: &[u64]) ->
         learners: node_set(learners),
         caught_up: &members - &node_set(behind),
         unfit: NodeSet::new(),
-        membership: Membership::Stable,
+        membership: MembershipState::Stable,
         split_off: BTreeSet::new(),
     }
 }
@@ -95,7 +95,8 @@ fn the_steps_of_a_swap() {
         (observation(1, &[1, 3, 4], &[2], &[]), forget),
         (observation(1, &[1, 3, 4], &[], &[]), finish),
     ] {
-        let changing = ShardObservation { membership: Membership::Changing, ..observation.clone() };
+        let changing =
+            ShardObservation { membership: MembershipState::Changing, ..observation.clone() };
         assert_eq!(next(&topology, changing, &[]), None);
         assert_eq!(next(&topology, observation.clone(), &[]), expected, "{observation:?}");
     }
@@ -399,8 +400,10 @@ fn a_node_that_a_group_still_lists_is_not_removed() {
         "it was only drained"
     );
     topology.apply(&TopologyChange::request_removal(NodeId(2))).unwrap();
-    let listed =
-        ShardObservation { membership: Membership::Changing, ..observation(1, &[1, 2], &[], &[]) };
+    let listed = ShardObservation {
+        membership: MembershipState::Changing,
+        ..observation(1, &[1, 2], &[], &[])
+    };
     assert_eq!(next_of_all(&topology, listed, &[]), None);
     let remove = Some(ReconcileStep::Log(TopologyChange::RemoveNode { node: NodeId(2) }));
     assert_eq!(next_of_all(&topology, observation(1, &[1], &[], &[]), &[]), remove);
@@ -449,7 +452,7 @@ fn a_move_waits_for_a_broken_copy_unless_that_is_drained() {
 proptest! {
     #[test]
     fn no_request_and_no_report_reaches_an_assertion(
-        rounds in proptest::collection::vec((any_change(), any::<[u8; 8]>()), 0..40),
+        rounds in proptest::collection::vec((arbitrary_change(), any::<[u8; 8]>()), 0..40),
     ) {
         let nodes = |bits: u8| (0..8_u64).filter(|id| bits >> id & 1 == 1).map(NodeId).collect::<NodeSet>();
         let mut topology = moving(&[4], &[2]);

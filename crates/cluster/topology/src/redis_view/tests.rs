@@ -48,7 +48,7 @@ NAME2 10.0.0.2:6379@16379 master - 0 0 13 connected 8192-12287
 NAME3 10.0.0.3:6379@16379 master,fail? - 0 0 13 disconnected
 NAME4 10.0.0.4:6379@16379 master - 0 0 13 connected
 ";
-    let name = |node| NodeName::from_ids(cluster.topology.cluster(), NodeId(node)).to_string();
+    let name = |node| NodeName::from_ids(cluster.topology.cluster_id(), NodeId(node)).to_string();
     let expected = (1..=4)
         .fold(expected.to_owned(), |text, node| text.replace(&format!("NAME{node}"), &name(node)));
     assert_eq!(cluster.view().nodes_text(), expected);
@@ -127,7 +127,7 @@ fn cluster_slots() {
     assert_eq!(seen, [(0..=8191, 1), (8192..=12287, 2), (12288..=16383, 1)]);
     let first = entries[0].master;
     assert_eq!((first.host, first.port), ("10.0.0.1", 6379));
-    assert_eq!(first.name, NodeName::from_ids(cluster.topology.cluster(), NodeId(1)));
+    assert_eq!(first.name, NodeName::from_ids(cluster.topology.cluster_id(), NodeId(1)));
 }
 
 #[test]

@@ -235,11 +235,11 @@ impl Topology {
         if from != to && !from.can_transition_to(to) {
             return Err(Error::ForbiddenState { node, from, to });
         }
-        let mut forced = self.nodes_in(to);
+        let mut forced = self.nodes_in_state(to);
         forced.insert(node);
         // Only draining nodes are listed as forced drains. If the node's state has changed, the
         // list changes too, so `applied` reflects both changes.
-        let applied = self.set_forced_drains(&forced)?;
+        let applied = self.set_force_draining_nodes(&forced)?;
         self.known(node)?.state = to;
         Ok(applied)
     }
@@ -256,13 +256,13 @@ impl Topology {
         if known.state == NodeState::Active {
             return Err(Error::NotLeaving { node, state: known.state });
         }
-        if let Some(shard) = self.groups_of(node).next() {
+        if let Some(shard) = self.groups_on_node(node).next() {
             return Err(Error::NodeInUse { node, shard });
         }
         self.end_forced_drain(node)?;
         self.nodes.remove(&node);
-        self.settings.remove(&departures::leaving_setting(node));
-        self.settings.remove(&departures::corruption_setting(node));
+        self.settings.remove(&departures::leaving_setting_name(node));
+        self.settings.remove(&departures::corruption_setting_name(node));
         Ok(ApplyOutcome::Changed)
     }
 
@@ -386,7 +386,7 @@ impl Topology {
         if self.groups.contains_key(&into) {
             return Ok(ApplyOutcome::Unchanged);
         }
-        let numbers = self.shards.range_numbers(shard);
+        let numbers = self.shards.slot_range_ids(shard);
         if !numbers.is_some_and(|mut numbers| numbers.any(|number| number == into)) {
             return Err(Error::ImpossibleSplit { shard, into });
         }

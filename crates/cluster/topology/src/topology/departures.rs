@@ -16,7 +16,7 @@ use crate::error::Result;
 use crate::node::{NodeId, NodeSet};
 use crate::topology::{ApplyOutcome, Topology, TopologyChange};
 
-/// The setting that stores the node ids of [`Topology::forced_drains`], separated by spaces.
+/// The setting that stores the node ids of [`Topology::force_draining_nodes`], separated by spaces.
 const FORCED_SETTING: &str = "forced-drains";
 
 /// How far the replacement of a corrupt node has progressed.
@@ -37,27 +37,27 @@ impl CorruptionState {
     }
 }
 
-pub(super) fn leaving_setting(node: NodeId) -> String {
+pub(super) fn leaving_setting_name(node: NodeId) -> String {
     format!("remove-node-{node}")
 }
 
-pub(super) fn corruption_setting(node: NodeId) -> String {
+pub(super) fn corruption_setting_name(node: NodeId) -> String {
     format!("damaged-node-{node}")
 }
 
 impl Topology {
     /// Returns whether an operator has requested the removal of `node`.
     pub fn is_leaving(&self, node: NodeId) -> bool {
-        self.settings().contains_key(&leaving_setting(node))
+        self.settings().contains_key(&leaving_setting_name(node))
     }
 
     /// Returns the draining nodes that give up their replicas even if no other node can take them.
-    pub fn forced_drains(&self) -> NodeSet {
+    pub fn force_draining_nodes(&self) -> NodeSet {
         let ids = self.settings().get(FORCED_SETTING).into_iter().flat_map(|ids| ids.split(' '));
         ids.filter_map(|id| id.parse().ok()).map(NodeId).collect()
     }
 
-    pub(super) fn set_forced_drains(&mut self, nodes: &NodeSet) -> Result<ApplyOutcome> {
+    pub(super) fn set_force_draining_nodes(&mut self, nodes: &NodeSet) -> Result<ApplyOutcome> {
         let ids: Vec<String> = nodes.iter().map(NodeId::to_string).collect();
         let value = (!ids.is_empty()).then(|| ids.join(" "));
         self.set_setting(FORCED_SETTING, value.as_deref())
@@ -65,14 +65,14 @@ impl Topology {
 
     /// Clears a node's forced-drain flag, so that it does not carry over to a later drain.
     pub(super) fn end_forced_drain(&mut self, node: NodeId) -> Result<()> {
-        let mut forced = self.forced_drains();
+        let mut forced = self.force_draining_nodes();
         forced.remove(&node);
-        self.set_forced_drains(&forced).map(drop)
+        self.set_force_draining_nodes(&forced).map(drop)
     }
 
     /// Returns the replacement state of a corrupt node, or `None` if its store is intact.
-    pub fn corruption(&self, node: NodeId) -> Option<CorruptionState> {
-        let text = self.settings().get(&corruption_setting(node))?;
+    pub fn corruption_state(&self, node: NodeId) -> Option<CorruptionState> {
+        let text = self.settings().get(&corruption_setting_name(node))?;
         // Treat an unrecognized value, written by a newer release, as meaning that the node may
         // leave.
         Some(if text == CorruptionState::Waits.text() {
@@ -86,18 +86,21 @@ impl Topology {
 impl TopologyChange {
     /// Returns the change that requests the removal of a node.
     pub fn request_removal(node: NodeId) -> TopologyChange {
-        TopologyChange::SetSetting { name: leaving_setting(node), value: Some("yes".to_owned()) }
+        TopologyChange::SetSetting {
+            name: leaving_setting_name(node),
+            value: Some("yes".to_owned()),
+        }
     }
 
     /// Returns the change that cancels the removal of a node.
     pub fn cancel_removal(node: NodeId) -> TopologyChange {
-        TopologyChange::SetSetting { name: leaving_setting(node), value: None }
+        TopologyChange::SetSetting { name: leaving_setting_name(node), value: None }
     }
 
     /// Returns the change that records a node's corruption state. `None` marks its store as intact.
     pub fn record_corruption(node: NodeId, corruption: Option<CorruptionState>) -> TopologyChange {
         let value = corruption.map(|corruption| corruption.text().to_owned());
-        TopologyChange::SetSetting { name: corruption_setting(node), value }
+        TopologyChange::SetSetting { name: corruption_setting_name(node), value }
     }
 }
 
@@ -111,8 +114,8 @@ mod tests {
         let mut topology = active_topology(1, 3, &[None; 3]);
         for corruption in [Some(CorruptionState::Waits), Some(CorruptionState::Goes), None] {
             topology.apply(&TopologyChange::record_corruption(NodeId(2), corruption)).unwrap();
-            assert_eq!(topology.corruption(NodeId(2)), corruption);
-            assert_eq!(topology.corruption(NodeId(1)), None);
+            assert_eq!(topology.corruption_state(NodeId(2)), corruption);
+            assert_eq!(topology.corruption_state(NodeId(1)), None);
         }
     }
 }

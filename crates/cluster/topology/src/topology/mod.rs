@@ -197,13 +197,13 @@ impl Topology {
         self.epoch
     }
 
-    pub fn cluster(&self) -> ClusterId {
+    pub fn cluster_id(&self) -> ClusterId {
         self.cluster
     }
 
     /// Returns this topology with a different cluster id.
     #[must_use]
-    pub fn with_cluster(self, cluster: ClusterId) -> Topology {
+    pub fn with_cluster_id(self, cluster: ClusterId) -> Topology {
         Topology { cluster, ..self }
     }
 
@@ -216,7 +216,7 @@ impl Topology {
     }
 
     /// Returns a group's replication factor. The meta group's is independent of the configured one.
-    pub fn replication_factor_of(&self, shard: ShardId) -> ReplicationFactor {
+    pub fn shard_replication_factor(&self, shard: ShardId) -> ReplicationFactor {
         if shard == META_GROUP { ReplicationFactor::META } else { self.factor }
     }
 
@@ -238,7 +238,7 @@ impl Topology {
         self.nodes.get(&id)
     }
 
-    pub fn nodes_in(&self, state: NodeState) -> NodeSet {
+    pub fn nodes_in_state(&self, state: NodeState) -> NodeSet {
         self.nodes().filter(|node| node.state == state).map(|node| node.id).collect()
     }
 
@@ -252,7 +252,7 @@ impl Topology {
     }
 
     /// Iterates over the groups for which `node` holds or is receiving a replica.
-    pub fn groups_of(&self, node: NodeId) -> impl Iterator<Item = ShardId> + '_ {
+    pub fn groups_on_node(&self, node: NodeId) -> impl Iterator<Item = ShardId> + '_ {
         self.groups()
             .filter(move |(_, group)| group.replica_nodes().any(|holder| holder == node))
             .map(|(shard, _)| shard)

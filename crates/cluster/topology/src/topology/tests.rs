@@ -49,7 +49,7 @@ fn a_founded_cluster_is_valid() {
     assert_eq!(topology.epoch(), Epoch(1));
     assert_eq!(topology.next_node_id(), NodeId(2));
     assert_eq!(topology.groups().len(), 17);
-    assert_eq!(topology.groups_of(NodeId(1)).count(), 17);
+    assert_eq!(topology.groups_on_node(NodeId(1)).count(), 17);
 }
 
 #[test]
@@ -297,7 +297,7 @@ proptest! {
     /// For any sequence of changes, the topology stays valid, rejected and repeated changes have no
     /// effect, and the epoch counts the effective ones.
     #[test]
-    fn any_changes(changes in proptest::collection::vec(crate::testing::any_change(), 0..60)) {
+    fn any_changes(changes in proptest::collection::vec(crate::testing::arbitrary_change(), 0..60)) {
         let mut topology = active_topology(3, 3, &[None; 4]);
         for change in changes {
             let before = topology.clone();

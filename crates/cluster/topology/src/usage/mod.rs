@@ -102,7 +102,7 @@ impl UsageHistory {
         let map = topology.shards();
         let loads = self.0.back().into_iter().flat_map(Usages::values).filter_map(|it| it.load);
         let load = loads.map(|it| it.total).fold(0, u64::saturating_add);
-        let nodes = topology.nodes_in(NodeState::Active).len().max(1) as u64;
+        let nodes = topology.nodes_in_state(NodeState::Active).len().max(1) as u64;
         let load_limit = limits.load.map(|limit| limit.max(load / nodes / PARTS_OF_A_NODE));
         let is_large = |shard| {
             let bytes = measure(now, &map, shard, BalanceMetric::Bytes);
@@ -117,7 +117,7 @@ impl UsageHistory {
 
     /// Returns a change that updates the placement weights if some shard's samples are all well
     /// above, or all well below, its recorded weight.
-    pub fn revised_weights(
+    pub fn plan_weight_update(
         &self,
         topology: &Topology,
         quantity: BalanceMetric,
@@ -154,7 +154,7 @@ impl UsageHistory {
         let mut measured = Vec::new();
         let mut left = TOTAL_WEIGHT;
         for shard in map.shards() {
-            let base = base(quantity) * f64::from(map.range_count(shard))
+            let base = base(quantity) * f64::from(map.slot_range_count(shard))
                 / f64::from(map.max_shards().get());
             let amounts = |it: Measurement| (it.total as f64 + base, it.error as f64);
             match self.series(map, shard, quantity) {
@@ -192,7 +192,7 @@ fn measure(
     shard: ShardId,
     of: BalanceMetric,
 ) -> Option<Measurement> {
-    let usage = usages.get(&shard).filter(|usage| usage.width == map.range_count(shard))?;
+    let usage = usages.get(&shard).filter(|usage| usage.width == map.slot_range_count(shard))?;
     match of {
         BalanceMetric::Bytes => usage.bytes,
         BalanceMetric::Load => usage.load,

@@ -57,11 +57,11 @@ fn noise_bursts_and_tiny_loads_change_no_weight() {
     let wandering = [[9000, 0, 0], [0, 9000, 0], [0, 0, 9000]].repeat(4);
     for sample in [samples, vec![[0, 9000, 0]; 5], vec![[0; 3]], wandering].concat() {
         history.add(loads(&sample));
-        assert_eq!(history.revised_weights(&topology, BalanceMetric::Load), None, "{sample:?}");
+        assert_eq!(history.plan_weight_update(&topology, BalanceMetric::Load), None, "{sample:?}");
     }
     let mut unsure = loads(&[3000, 1000, 1000]);
     unsure.values_mut().flat_map(|it| &mut it.load).for_each(|it| it.error = 2000);
-    assert_eq!(lasting(&unsure).revised_weights(&topology, BalanceMetric::Load), None);
+    assert_eq!(lasting(&unsure).plan_weight_update(&topology, BalanceMetric::Load), None);
 }
 
 #[test]
@@ -69,11 +69,11 @@ fn a_lasting_difference_is_recorded_once_and_ends_with_the_load() {
     let mut topology = active_topology(4, 3, &[None; 3]);
     // The fourth shard has no report.
     let history = lasting(&loads(&[7950, 950, 950]));
-    assert_eq!(history.revised_weights(&topology, BalanceMetric::Bytes), None);
-    topology.apply(&history.revised_weights(&topology, BalanceMetric::Load).unwrap()).unwrap();
+    assert_eq!(history.plan_weight_update(&topology, BalanceMetric::Bytes), None);
+    topology.apply(&history.plan_weight_update(&topology, BalanceMetric::Load).unwrap()).unwrap();
     assert_eq!(topology.settings()["weights.load"], "1:629145 2:78643 3:78643 4:262144");
-    assert_eq!(history.revised_weights(&topology, BalanceMetric::Load), None);
+    assert_eq!(history.plan_weight_update(&topology, BalanceMetric::Load), None);
     let idle = lasting(&loads(&[0; 4]));
-    topology.apply(&idle.revised_weights(&topology, BalanceMetric::Load).unwrap()).unwrap();
+    topology.apply(&idle.plan_weight_update(&topology, BalanceMetric::Load).unwrap()).unwrap();
     assert!(topology.settings().is_empty());
 }

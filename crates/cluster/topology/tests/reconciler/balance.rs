@@ -22,7 +22,7 @@ fn imbalance(
         BalanceMetric::Load => world.leader(shard) == Some(node),
     };
     let sum = |node| topology.shards().shards().filter(|it| has(node, *it)).map(&amount).sum();
-    let sums: Vec<u64> = topology.nodes_in(NodeState::Active).into_iter().map(sum).collect();
+    let sums: Vec<u64> = topology.nodes_in_state(NodeState::Active).into_iter().map(sum).collect();
     (sums.iter().max().unwrap() * sums.len() as u64) as f64 / sums.iter().sum::<u64>() as f64
 }
 
@@ -31,7 +31,7 @@ fn assert_even(world: &mut ClusterModel, quantities: &[BalanceMetric]) {
     let map = world.topology().shards();
     let nodes = world.topology().nodes().len();
     for &quantity in quantities {
-        let ratio = imbalance(world, quantity, |shard| map.range_count(shard).into());
+        let ratio = imbalance(world, quantity, |shard| map.slot_range_count(shard).into());
         assert!(ratio <= 1.2, "{quantity:?} on {nodes} nodes: {ratio}, shards {map:?}");
     }
 }
@@ -64,7 +64,7 @@ fn three_to_twelve_hosts_have_even_shares_as_they_come_and_go() {
 #[test]
 fn hosts_in_three_zones_have_even_shares() {
     let mut world = grown(&[1]);
-    world.log(&TopologyChange::SetZone { node: NodeId(1), zone: Zone::new("a").ok() });
+    world.apply_change(&TopologyChange::SetZone { node: NodeId(1), zone: Zone::new("a").ok() });
     for hosts in 3..=12 {
         world.join((hosts - 1) % 3);
         // Data is balanced only when the zones have equally many hosts, because each zone holds a
@@ -79,7 +79,7 @@ fn hosts_in_three_zones_have_even_shares() {
 #[test]
 fn each_shard_stays_in_three_zones_while_many_hosts_come_or_go() {
     let mut world = grown(&[1, 2]);
-    world.log(&TopologyChange::SetZone { node: NodeId(1), zone: Zone::new("a").ok() });
+    world.apply_change(&TopologyChange::SetZone { node: NodeId(1), zone: Zone::new("a").ok() });
     let converge = |world: &mut ClusterModel| {
         for step in world.converge() {
             if let ReconcileStep::ChangeVoters { voters, .. } = &step {
@@ -101,7 +101,7 @@ fn a_new_host_gets_its_share_with_few_other_copies() {
         let steps = world.converge();
         let map = world.topology().shards();
         let copied = steps.iter().map(|step| match step {
-            ReconcileStep::AddLearner { shard, .. } => map.range_count(*shard),
+            ReconcileStep::AddLearner { shard, .. } => map.slot_range_count(*shard),
             _ => 0,
         });
         let copied = copied.sum::<u16>();
@@ -121,15 +121,15 @@ fn replicas_follow_the_bytes_and_leaders_the_load() {
         assert!(imbalance(&world, quantity, amount) > 1.3);
         let usage = |shard| {
             let measure = Some(Measurement { total: amount(shard), ..Measurement::default() });
-            (shard, Usage { width: map.range_count(shard), bytes: measure, load: measure })
+            (shard, Usage { width: map.slot_range_count(shard), bytes: measure, load: measure })
         };
         let mut history = UsageHistory::default();
         (0..UsageHistory::SAMPLES).for_each(|_| history.add(map.shards().map(usage).collect()));
-        world.log(&history.revised_weights(world.topology(), quantity).unwrap());
+        world.apply_change(&history.plan_weight_update(world.topology(), quantity).unwrap());
         world.converge();
         let ratio = imbalance(&world, quantity, amount);
         assert!(ratio <= 1.2, "{quantity:?}: {ratio}, {heavy:?} of {:?}", world.topology());
-        assert_eq!(history.revised_weights(world.topology(), quantity), None);
+        assert_eq!(history.plan_weight_update(world.topology(), quantity), None);
     }
 }
 
@@ -137,7 +137,7 @@ fn replicas_follow_the_bytes_and_leaders_the_load() {
 fn the_preferred_zone_leads_while_it_can() {
     // There are more zones than replicas. Nodes 2 and 3 are in zone a.
     let mut world = grown(&[0, 0, 1, 1, 2, 2, NO_ZONE]);
-    world.log(&TopologyChange::set_leader_zone(Zone::new("a").ok().as_ref()));
+    world.apply_change(&TopologyChange::set_leader_zone(Zone::new("a").ok().as_ref()));
     let led = |world: &mut ClusterModel| {
         world.converge();
         let shards = world.topology().shards().shards();
@@ -150,9 +150,9 @@ fn the_preferred_zone_leads_while_it_can() {
     assert_eq!(led(&mut world), [12, 12]);
     let voters = &world.topology().replicas(ShardId(1)).unwrap().voters;
     let leader = voters.last().copied();
-    world.log(&TopologyChange::PinLeader { shard: ShardId(1), leader });
+    world.apply_change(&TopologyChange::PinLeader { shard: ShardId(1), leader });
     assert_eq!(led(&mut world).iter().sum::<usize>(), 23, "a pin counts more");
-    world.log(&TopologyChange::set_leader_zone(None));
+    world.apply_change(&TopologyChange::set_leader_zone(None));
     assert_even(&mut world, &BalanceMetric::ALL);
 }
 
@@ -165,7 +165,7 @@ fn each_move_improves_the_balance_while_the_larger_shards_cannot_move() {
         let weight = |shard: u16| shard % 2 * 100 + if shard <= small { 200 } else { 500 };
         let weigh = |shard| format!("{shard}:{}", weight(shard));
         let value = Some((1..=24).map(weigh).collect::<Vec<_>>().join(" "));
-        world.log(&TopologyChange::SetSetting {
+        world.apply_change(&TopologyChange::SetSetting {
             name: BalanceMetric::Bytes.setting_name().to_owned(),
             value,
         });
@@ -212,7 +212,7 @@ proptest! {
             }
         }
         assert_even(&mut world, &BalanceMetric::ALL);
-        elections.into_iter().for_each(|(group, node)| world.elect(group, node));
+        elections.into_iter().for_each(|(group, node)| world.elect_leader(group, node));
         assert_even(&mut world, &BalanceMetric::ALL);
     }
 
@@ -225,7 +225,7 @@ proptest! {
         let pairs = (1..).zip(roots).map(|(shard, root)| format!("{shard}:{}", root.pow(3)));
         let value = Some(pairs.collect::<Vec<_>>().join(" "));
         for name in BalanceMetric::ALL.map(|it| it.setting_name().to_owned()) {
-            world.log(&TopologyChange::SetSetting { name, value: value.clone() });
+            world.apply_change(&TopologyChange::SetSetting { name, value: value.clone() });
         }
         zones.into_iter().for_each(|zone| world.join(zone));
         world.converge();

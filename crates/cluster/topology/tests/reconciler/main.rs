@@ -64,10 +64,11 @@ fn apply_event(world: &mut ClusterModel, event: &Event) {
         Event::Die(which) => world.kill_node(*which),
         Event::Pause(which) => world.pause(*which),
         Event::Resume(which) => world.resume(*which),
-        Event::Elect(group, node) => world.elect(*group, *node),
-        Event::Factor(factor) => world
-            .log(&TopologyChange::SetReplicationFactor(ReplicationFactor::new(*factor).unwrap())),
-        Event::Pin(group, node) => world.pin(*group, *node),
+        Event::Elect(group, node) => world.elect_leader(*group, *node),
+        Event::Factor(factor) => world.apply_change(&TopologyChange::SetReplicationFactor(
+            ReplicationFactor::new(*factor).unwrap(),
+        )),
+        Event::Pin(group, node) => world.pin_leader(*group, *node),
         Event::Steps(fates) => fates.iter().for_each(|fate| {
             world.step(*fate);
         }),
@@ -105,7 +106,7 @@ proptest! {
         factor in prop_oneof![Just(1), Just(3), Just(5)],
         events in proptest::collection::vec(any_event(), 0..60),
     ) {
-        run_to_convergence(ClusterModel::with_auto_split(most, factor), &events).assert_grown();
+        run_to_convergence(ClusterModel::with_auto_split(most, factor), &events).assert_enough_shards();
     }
 
     /// A cluster that starts fully replicated, and so has replicas to lose, converges safely after
@@ -142,7 +143,7 @@ proptest! {
         (0..dying).for_each(|which| world.kill_node(which + draining));
         world.apply_node_state_changes();
         let copies = world.desired_replica_count();
-        let groups = world.groups_to_change();
+        let groups = world.misplaced_group_count();
         let steps = world.converge();
         world.assert_converged();
         let count = |is: fn(&ReconcileStep) -> bool| steps.iter().filter(|step| is(step)).count();
@@ -183,8 +184,11 @@ fn three_nodes_are_replaced_one_by_one() {
     (0..5).for_each(|_| world.join(9));
     world.converge();
     for node in 1..=3 {
-        world.log(&TopologyChange::SetNodeState { node: NodeId(node), state: NodeState::Draining });
-        world.log(&TopologyChange::request_removal(NodeId(node)));
+        world.apply_change(&TopologyChange::SetNodeState {
+            node: NodeId(node),
+            state: NodeState::Draining,
+        });
+        world.apply_change(&TopologyChange::request_removal(NodeId(node)));
         world.converge();
         world.assert_converged();
         assert!(world.topology().node(NodeId(node)).is_none(), "it was emptied and removed");
@@ -210,7 +214,7 @@ fn a_pinned_leader_leads() {
     world.converge();
     for shard in 1..=4 {
         let leader = Some(NodeId(3));
-        world.log(&TopologyChange::PinLeader { shard: ShardId(shard), leader });
+        world.apply_change(&TopologyChange::PinLeader { shard: ShardId(shard), leader });
     }
     world.converge();
     assert!((1..=4).all(|shard| world.leader(ShardId(shard)) == Some(NodeId(3))));

@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use aryavarth_topology::{
-    ApplyOutcome, ClusterId, Incarnation, META_GROUP, Membership, NewNode, NodeId, NodeSet,
+    ApplyOutcome, ClusterId, Incarnation, META_GROUP, MembershipState, NewNode, NodeId, NodeSet,
     NodeState, ObservedCluster, Reachability, ReconcileLimits, ReconcileStep, ReplicationFactor,
     ShardCount, ShardId, ShardObservation, Sharding, Topology, TopologyChange, Zone,
     desired_placement, next_step,
@@ -130,14 +130,14 @@ impl ClusterModel {
         }
         let id = self.topology.next_node_id();
         let zone = ["a", "b", "c"].get(usize::from(zone)).map(|label| Zone::new(label).unwrap());
-        self.log(&TopologyChange::AddNode(new_node(id.0, zone)));
+        self.apply_change(&TopologyChange::AddNode(new_node(id.0, zone)));
         self.lives.insert(id, Life::Up);
     }
 
     pub fn set_node_state(&mut self, which: u8, state: NodeState) {
         let node = self.pick(which);
         let _ = self.topology.apply(&TopologyChange::SetNodeState { node, state }); // refused if it can't be
-        self.log(&match state {
+        self.apply_change(&match state {
             NodeState::Draining => TopologyChange::request_removal(node),
             _ => TopologyChange::cancel_removal(node),
         });
@@ -147,15 +147,15 @@ impl ClusterModel {
         let node = self.pick(which);
         // The forced drain is rejected if the node is gone.
         if self.topology.apply(&TopologyChange::ForceDrain { node }).is_ok() {
-            self.log(&TopologyChange::request_removal(node));
+            self.apply_change(&TopologyChange::request_removal(node));
         }
     }
 
-    pub fn pin(&mut self, group: u8, which: u8) {
+    pub fn pin_leader(&mut self, group: u8, which: u8) {
         let shard = self.pick_group(group);
         let voters = &self.topology.replicas(shard).unwrap().voters;
         let leader = voters.iter().nth(usize::from(which) % (voters.len() + 1)).copied();
-        self.log(&TopologyChange::PinLeader { shard, leader });
+        self.apply_change(&TopologyChange::PinLeader { shard, leader });
     }
 
     /// Kills a node permanently, unless that would cost some group its quorum.
@@ -196,7 +196,7 @@ impl ClusterModel {
     }
 
     /// Makes a group elect a different leader, as a real group may at any time.
-    pub fn elect(&mut self, group: u8, which: u8) {
+    pub fn elect_leader(&mut self, group: u8, which: u8) {
         let index = self.pick_group(group);
         let able: Vec<_> = self.groups[&index].voters.iter().copied().collect();
         let node = able[usize::from(which) % able.len()];
@@ -206,7 +206,7 @@ impl ClusterModel {
         self.elect_all();
     }
 
-    pub fn log(&mut self, change: &TopologyChange) {
+    pub fn apply_change(&mut self, change: &TopologyChange) {
         self.topology.apply(change).unwrap();
     }
 
@@ -397,8 +397,8 @@ impl ClusterModel {
                     .collect(),
                 unfit: NodeSet::new(),
                 membership: match group.pending {
-                    Some(_) => Membership::Changing,
-                    None => Membership::Stable,
+                    Some(_) => MembershipState::Changing,
+                    None => MembershipState::Stable,
                 },
                 split_off: group.split_off.clone(),
             };
@@ -443,7 +443,7 @@ impl ClusterModel {
     /// unless the drain is forced.
     fn check_sound_copies(&self, shard: ShardId, voters: &NodeSet) {
         let dropped = &self.groups[&shard].voters - voters;
-        if !dropped.is_disjoint(&self.topology.forced_drains()) {
+        if !dropped.is_disjoint(&self.topology.force_draining_nodes()) {
             return;
         }
         let before = self.topology.replicas(shard).unwrap().voters.len();
@@ -470,8 +470,8 @@ impl ClusterModel {
 
     /// Asserts that there is at least one shard per node, up to the maximum, once there are enough
     /// nodes for the replication factor. Every node in the model has its own host.
-    pub fn assert_grown(&self) {
-        let active = self.topology.nodes_in(NodeState::Active).len();
+    pub fn assert_enough_shards(&self) {
+        let active = self.topology.nodes_in_state(NodeState::Active).len();
         let copies = usize::from(self.topology.replication_factor().get());
         let shards = self.topology.shards();
         let least =
@@ -481,7 +481,7 @@ impl ClusterModel {
 
     pub fn assert_converged(&self) {
         let placement = desired_placement(&self.topology);
-        let active = self.topology.nodes_in(NodeState::Active);
+        let active = self.topology.nodes_in_state(NodeState::Active);
         for (shard, group) in self.topology.groups() {
             let wanted = &placement[&shard];
             let actual = &self.groups[&shard];
@@ -493,7 +493,7 @@ impl ClusterModel {
             assert!(pinned.is_none() || actual.leader == pinned, "shard {shard} is pinned");
         }
         for node in self.topology.nodes() {
-            let holds = self.topology.groups_of(node.id).next().is_some();
+            let holds = self.topology.groups_on_node(node.id).next().is_some();
             match node.state {
                 // A dead node may remain listed as active if it holds no replicas.
                 NodeState::Active => assert!(self.lives[&node.id] == Life::Up || !holds),
@@ -503,8 +503,8 @@ impl ClusterModel {
                         active.len() < usize::from(self.topology.required_replicas(shard).get())
                     };
                     let waits = holds
-                        && self.topology.groups_of(node.id).all(is_needed)
-                        && !self.topology.forced_drains().contains(&node.id);
+                        && self.topology.groups_on_node(node.id).all(is_needed)
+                        && !self.topology.force_draining_nodes().contains(&node.id);
                     assert!(active.is_empty() || waits, "{node:?} was not emptied");
                 }
                 NodeState::Gone => assert!(holds, "{node:?} was not removed"),
@@ -526,7 +526,7 @@ impl ClusterModel {
         groups.map(|(shard, group)| (&placement[&shard] - &group.voters).len()).sum()
     }
 
-    pub fn groups_to_change(&self) -> usize {
+    pub fn misplaced_group_count(&self) -> usize {
         let placement = desired_placement(&self.topology);
         let groups = self.topology.groups();
         groups.filter(|(shard, group)| group.voters != placement[shard]).count()

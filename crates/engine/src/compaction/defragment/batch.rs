@@ -108,7 +108,8 @@ impl MergeBatch {
             // limits IOPS and leaves most of them to clients.
             let is_cold = !file.is_resident(start, length as usize);
             throttle.record_work(if is_cold { length.max(request) } else { length });
-            file.read_copy(start, length as usize).map_err(|error| source.read_error(start, error))
+            file.read_copy(start, length as usize)
+                .map_err(|error| source.map_read_error(start, error))
         };
         let start = places[0].0.offset();
         let last = places[places.len() - 1].0.offset();
@@ -141,7 +142,7 @@ impl MergeBatch {
     }
 
     /// Returns the total size in bytes of the records in the batch.
-    pub(super) fn length(&self) -> usize {
+    pub(super) fn size_bytes(&self) -> usize {
         self.length
     }
 
@@ -149,6 +150,6 @@ impl MergeBatch {
     /// skipped.
     pub(super) fn record(&self, number: usize) -> Option<Record<'_>> {
         let bytes = &self.memory[self.starts[number]? as usize..];
-        Some(Header::decode(bytes).expect("it was checked").view(bytes).without_decompression())
+        Some(Header::decode(bytes).expect("it was checked").view(bytes).into_raw_record())
     }
 }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use super::batch::MergeBatch;
 use super::may_defragment;
-use crate::compaction::disposition::{Disposition, RecordOrigin};
+use crate::compaction::disposition::{RecordDisposition, RecordOrigin};
 use crate::compaction::survivors::{CopyDecision, STEP_BYTES};
 use crate::compaction::{CompactionWriter, Compactor};
 use crate::error::Result;
@@ -91,7 +91,7 @@ impl MergeJob {
         self.last_key = last.map(|record| record.key.to_vec());
         if is_full {
             let fitting = self.records * (MergeBatch::capacity(&compactor.options) / 4 * 3);
-            self.records = (fitting / batch.length().max(1)).clamp(1, MAX_RECORDS);
+            self.records = (fitting / batch.size_bytes().max(1)).clamp(1, MAX_RECORDS);
         }
         match next_rank {
             Some(rank) => self.rank = rank,
@@ -166,7 +166,7 @@ fn copy(
         // `RecordOrigin` is irrelevant here, because it only affects stale records.
         match CopyDecision::for_record(compactor, &record, RecordOrigin::Write, *from, Sequence(0))
         {
-            Ok(decision) if decision.fate == Disposition::Keep => {
+            Ok(decision) if decision.fate == RecordDisposition::Keep => {
                 let length = survivors.copy_if_needed(compactor, &record, decision)?;
                 copied += length;
                 throttle.record_work(length);

@@ -30,7 +30,7 @@ struct Costs {
 
 /// Returns the largest subset of `segments` in which every segment's read cost improves by the
 /// factor `gain` when they are merged. The order is preserved.
-pub(super) fn worthwhile_segments(
+pub(super) fn segments_worth_merging(
     sample: &ScanCostSample,
     mut segments: Vec<usize>,
     gain: f64,
@@ -51,7 +51,7 @@ pub(super) fn worthwhile_segments(
     }
 }
 
-/// Selects segments like [`worthwhile_segments`], but no more than `most`. It prefers those with
+/// Selects segments like [`segments_worth_merging`], but no more than `most`. It prefers those with
 /// the shortest runs in the same key range.
 pub(super) fn choose_segments(
     sample: &ScanCostSample,
@@ -59,7 +59,7 @@ pub(super) fn choose_segments(
     gain: f64,
     most: usize,
 ) -> Vec<usize> {
-    let mut segments = worthwhile_segments(sample, segments, gain);
+    let mut segments = segments_worth_merging(sample, segments, gain);
     if segments.len() <= most {
         return segments;
     }
@@ -68,7 +68,7 @@ pub(super) fn choose_segments(
         let mut near = segments.clone();
         sort_by_cost(sample, &mut near, Some(*seed));
         near.truncate(most);
-        worthwhile_segments(sample, near, gain)
+        segments_worth_merging(sample, near, gain)
     };
     let seeds = segments.iter().step_by(segments.len().div_ceil(SEEDS));
     seeds.map(around).find(|chosen| !chosen.is_empty()).unwrap_or_default()
@@ -107,7 +107,7 @@ fn costs(sample: &ScanCostSample, segments: &[usize]) -> Vec<Costs> {
 
 #[cfg(test)]
 mod tests {
-    use super::super::sample::SegmentVisit;
+    use super::super::sample::SegmentReadCost;
     use super::*;
 
     const REQUEST: u32 = 64 << 10;
@@ -120,7 +120,7 @@ mod tests {
             live.resize(live.len().max(*segment as usize + 1), 0.0);
             live[*segment as usize] += f64::from(records * RECORD);
         }
-        let visit = |&(segment, records): &(u32, u32)| SegmentVisit {
+        let visit = |&(segment, records): &(u32, u32)| SegmentReadCost {
             segment,
             records,
             cost: REQUEST + (records - 1) * RECORD,

@@ -33,7 +33,7 @@ const MIN_VISITS: u32 = 8;
 
 /// The number and read cost of the records that one sample window has in one segment.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct SegmentVisit {
+pub(super) struct SegmentReadCost {
     /// The index of the segment in the candidate list.
     pub(super) segment: u32,
     pub(super) records: u32,
@@ -41,7 +41,7 @@ pub(super) struct SegmentVisit {
 }
 
 pub(super) struct ScanCostSample {
-    pub(super) windows: Vec<Vec<SegmentVisit>>,
+    pub(super) windows: Vec<Vec<SegmentReadCost>>,
     /// The live bytes of each segment, scaled down to the sample size. Records of hashed keyspaces
     /// are included, because they must also be copied when the segment is removed.
     pub(super) live: Vec<f64>,
@@ -81,7 +81,7 @@ impl ScanCostSample {
         }
         let share = sampled as f64 / keys.max(1) as f64;
         let live =
-            |it: &Arc<Segment>| it.records_length().saturating_sub(it.outdated_bytes()) as f64;
+            |it: &Arc<Segment>| it.total_record_bytes().saturating_sub(it.outdated_bytes()) as f64;
         ScanCostSample {
             windows,
             live: segments.iter().map(|segment| live(segment) * share).collect(),
@@ -97,13 +97,13 @@ fn visits(
     locations: &mut [Location],
     numbers: &HashMap<u16, u32>,
     request: u64,
-) -> Vec<SegmentVisit> {
+) -> Vec<SegmentReadCost> {
     locations.sort_unstable();
     let visit = |records: &[Location]| {
         let distance = |pair: &[Location]| (pair[1].offset() - pair[0].offset()).min(request);
         let cost = request + records.windows(2).map(distance).sum::<u64>();
         let segment = *numbers.get(&records[0].slot().0)?;
-        Some(SegmentVisit { segment, records: records.len() as u32, cost: cost as u32 })
+        Some(SegmentReadCost { segment, records: records.len() as u32, cost: cost as u32 })
     };
     locations.chunk_by(|one, next| one.slot() == next.slot()).filter_map(visit).collect()
 }

@@ -36,16 +36,16 @@ fn compact_one(store: &KvStore) {
 /// Simulates the worst case, in which compaction only runs while the writer is throttled.
 #[test]
 fn the_log_stays_below_twice_the_live_data_at_any_write_rate() {
-    let store = filled(&SimDisk::new(), Options::tiny());
+    let store = filled(&SimDisk::new(), Options::tiny_for_tests());
     let live = store.stats().live_bytes;
     let mut random = fastrand::Rng::with_seed(1);
     store.contents().segments.credit.grant(0);
     for _ in 0..8 * KEYS {
         submit(&store, random.u32(..KEYS));
         measure(&store);
-        if store.slows_writers() {
+        if store.is_throttling_writes() {
             compact_one(&store);
-            assert!(!store.slows_writers());
+            assert!(!store.is_throttling_writes());
         }
         assert!(store.stats().log_bytes < 2 * live);
     }
@@ -53,14 +53,14 @@ fn the_log_stays_below_twice_the_live_data_at_any_write_rate() {
 
 #[test]
 fn a_write_of_several_segments_pays_for_all_of_them() {
-    let store = filled(&SimDisk::new(), Options::tiny());
+    let store = filled(&SimDisk::new(), Options::tiny_for_tests());
     let live = store.stats().live_bytes;
     let mut random = fastrand::Rng::with_seed(1);
     store.contents().segments.credit.grant(0);
     for _ in 0..100 {
         (0..KEYS / 10).for_each(|_| submit(&store, random.u32(..KEYS)));
         measure(&store);
-        while store.slows_writers() {
+        while store.is_throttling_writes() {
             compact_one(&store);
         }
         assert!(store.stats().log_bytes < 2 * live);
@@ -70,19 +70,19 @@ fn a_write_of_several_segments_pays_for_all_of_them() {
 #[test]
 fn writers_continue_after_a_mass_delete_and_beside_a_stuck_compaction() {
     let disk = SimDisk::new();
-    let store = filled(&disk, Options::tiny());
+    let store = filled(&disk, Options::tiny_for_tests());
     (0..KEYS).for_each(|key| assert!(store.remove(key.to_be_bytes()).unwrap()));
     assert_eq!(measure(&store), GarbagePressure::Behind);
     (0..100).for_each(|key| submit(&store, key));
-    assert!(!store.slows_writers(), "compaction has not begun");
+    assert!(!store.is_throttling_writes(), "compaction has not begun");
     for _ in 0..3 {
         compact_one(&store);
-        assert!(measure(&store) == GarbagePressure::Behind && !store.slows_writers());
+        assert!(measure(&store) == GarbagePressure::Behind && !store.is_throttling_writes());
         (0..20).for_each(|key| submit(&store, key));
-        assert!(store.slows_writers());
+        assert!(store.is_throttling_writes());
     }
-    disk.advance(MAX_WAIT);
-    assert!(!store.slows_writers());
+    disk.advance_clocks(MAX_WAIT);
+    assert!(!store.is_throttling_writes());
     assert_eq!(store.stats().backpressure_time, MAX_WAIT);
 }
 
@@ -90,9 +90,9 @@ fn writers_continue_after_a_mass_delete_and_beside_a_stuck_compaction() {
 fn retained_garbage_causes_no_backpressure() {
     let disk = SimDisk::new();
     let minute = Duration::from_secs(60);
-    let store = filled(&disk, Options::tiny().keep_changes(minute));
+    let store = filled(&disk, Options::tiny_for_tests().keep_changes(minute));
     (0..KEYS).for_each(|key| submit(&store, key));
     assert_eq!(measure(&store), GarbagePressure::Low);
-    disk.advance(2 * minute);
+    disk.advance_clocks(2 * minute);
     assert_eq!(measure(&store), GarbagePressure::Behind);
 }

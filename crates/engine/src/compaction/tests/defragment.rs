@@ -30,7 +30,7 @@ fn contents(store: &KvStore) -> BTreeMap<Vec<u8>, Vec<u8>> {
 }
 
 fn options(segment: u64) -> Options {
-    let options = Options::tiny().segment_size(segment).durability(Durability::Os);
+    let options = Options::tiny_for_tests().segment_size(segment).durability(Durability::Os);
     options.memory_budget(0).compaction_budget(u64::MAX)
 }
 
@@ -150,7 +150,8 @@ fn background_defragmentation_never_doubles_the_log() {
     let live = bench.store.stats().live_bytes;
     let compactor = Arc::clone(&bench.store.core().compactor);
     let has_ended = (0..1000).any(|_| {
-        let step = bench.gathering.run_bounded(&compactor, CompactionGoal::Idle).unwrap();
+        let step =
+            bench.gathering.run_within_garbage_limit(&compactor, CompactionGoal::Idle).unwrap();
         assert!(bench.store.stats().log_bytes < live * 7 / 4);
         compactor.run_background(CompactionGoal::Idle).unwrap().segments == 0 && step.is_break()
     });
@@ -207,7 +208,7 @@ fn defragmentation_skips_cached_sorted_and_large_records() {
 fn defragmentation_waits_for_snapshots_retained_changes_and_disk_space() {
     let mut bench = Bench::filled(options(16 << 10).keep_changes(Duration::from_secs(60)), 20, 50);
     assert!(!bench.step(CompactionGoal::Idle));
-    bench.disk.advance(Duration::from_secs(61));
+    bench.disk.advance_clocks(Duration::from_secs(61));
     let snapshot = bench.store.snapshot().unwrap();
     assert!(!bench.step(CompactionGoal::Idle));
     drop(snapshot);
@@ -250,7 +251,7 @@ fn originals_do_not_return_when_their_copies_are_removed_or_expire() {
         }
         bench.model.remove(key);
     }
-    bench.disk.advance(Duration::from_secs(2));
+    bench.disk.advance_clocks(Duration::from_secs(2));
     bench.store.sweep_expired().unwrap();
     // Compaction rewrites the copies and the tombstones here, but not the source segments of the
     // merge.

@@ -11,7 +11,7 @@ const KEYS: usize = 1000;
 const MANY_KEYS: usize = 4000;
 
 fn open_with_segments(disk: &SimDisk, bytes: u64) -> KvStore {
-    let options = Options::tiny().segment_size(bytes).disk(Arc::new(disk.clone()));
+    let options = Options::tiny_for_tests().segment_size(bytes).disk(Arc::new(disk.clone()));
     KvStore::open_with("/store", options).unwrap()
 }
 
@@ -93,7 +93,8 @@ fn a_full_compaction_sorts_a_random_load_once_and_leaves_a_sorted_one() {
 
 #[test]
 fn a_random_load_stays_while_its_changes_are_kept() {
-    let options = Options::tiny().segment_size(1 << 20).keep_changes(Duration::from_secs(60));
+    let options =
+        Options::tiny_for_tests().segment_size(1 << 20).keep_changes(Duration::from_secs(60));
     let store = KvStore::open_with("/store", options.disk(Arc::new(SimDisk::new()))).unwrap();
     let keyspace = ordered(&store, "one");
     shuffled(MANY_KEYS).for_each(|number| set(&keyspace, number, "value"));

@@ -318,7 +318,7 @@ fn die(code: c_int) {
 
 /// Returns the peak number of slots that were in use simultaneously.
 #[cfg(test)]
-pub(super) fn slots_used() -> usize {
+pub(super) fn peak_slot_count() -> usize {
     USED.load(Ordering::Relaxed)
 }
 

@@ -57,7 +57,7 @@ fn slots_are_used_again() {
     for _ in 0..5_000 {
         drop(Mapping::read_only(file.as_file(), PAGE).unwrap());
     }
-    assert!(fault::slots_used() < 5_000);
+    assert!(fault::peak_slot_count() < 5_000);
 }
 
 #[test]

@@ -37,13 +37,13 @@ pub struct DirectFile {
 
 /// Lazily opens a file for direct reads, and caches its descriptor and block size.
 #[derive(Debug, Default)]
-pub(super) struct DirectAccess {
+pub(super) struct LazyDirectFile {
     kept: OnceLock<Arc<File>>,
     /// The required alignment in bytes, or `None` if the file system does not support direct I/O.
     block_size: OnceLock<Option<usize>>,
 }
 
-impl DirectAccess {
+impl LazyDirectFile {
     /// Returns a handle for direct reads, calling `open` with extra flags if no descriptor is
     /// cached. Returns `None` on any error, or if the file system does not support direct I/O.
     pub(super) fn get_or_open(&self, open: impl Fn(i32) -> io::Result<File>) -> Option<DirectFile> {
@@ -67,7 +67,7 @@ impl DirectAccess {
     }
 }
 
-impl Drop for DirectAccess {
+impl Drop for LazyDirectFile {
     fn drop(&mut self) {
         if self.kept.get().is_some() {
             KEPT.fetch_sub(1, Ordering::Relaxed);

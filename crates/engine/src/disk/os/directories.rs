@@ -21,7 +21,7 @@ struct Known {
 
 impl DirectoryCache {
     /// Marks a directory and its subdirectories as belonging to a store.
-    pub fn add_store(&self, path: &Path) {
+    pub fn register_store_directory(&self, path: &Path) {
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if !known.stores.iter().any(|store| store == path) {
             known.stores.push(path.to_owned());

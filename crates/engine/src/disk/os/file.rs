@@ -18,7 +18,7 @@ use std::sync::{Mutex, PoisonError};
 use rustix::fs::FallocateFlags;
 use rustix::io::Errno;
 
-use super::direct::{DirectAccess, DirectFile};
+use super::direct::{DirectFile, LazyDirectFile};
 use super::{explain_symlink_error, give_to_owner, store_file_options, store_file_options_with};
 use crate::disk::map::Mapping;
 use crate::disk::{Access, DiskFile};
@@ -57,7 +57,7 @@ pub(super) struct OsFile {
     path: PathBuf,
     handle: Handle,
     mapping: Option<Mapping>,
-    direct: DirectAccess,
+    direct: LazyDirectFile,
     length: AtomicU64,
 }
 
@@ -147,7 +147,7 @@ impl OsFile {
         Ok(OsFile {
             path: path.to_owned(),
             handle: Handle::ReadOnly { identity: Identity::of(&metadata) },
-            direct: DirectAccess::default(),
+            direct: LazyDirectFile::default(),
             mapping: map(via, length, |length| Mapping::read_only(file, length)),
             length: AtomicU64::new(length),
         })
@@ -161,7 +161,7 @@ impl OsFile {
         Ok(OsFile {
             path: path.to_owned(),
             mapping: map(via, capacity, |length| Mapping::writable(&file, length)),
-            direct: DirectAccess::default(),
+            direct: LazyDirectFile::default(),
             handle: Handle::Writable {
                 file,
                 capacity,
@@ -250,7 +250,7 @@ impl DiskFile for OsFile {
     fn will_need(&self, offset: u64, length: usize) {
         let length = self.length().saturating_sub(offset).min(length as u64) as usize;
         if let (Some(mapping), Some(start)) = (&self.mapping, self.range(offset, length)) {
-            mapping.will_need(start, length);
+            mapping.advise_will_need(start, length);
         }
     }
 

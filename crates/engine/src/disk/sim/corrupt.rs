@@ -111,7 +111,7 @@ impl SimDisk {
 
 impl Machine {
     fn file(&self, path: &Path) -> FileId {
-        self.state.file_at(&normalize(path)).expect(MISSING)
+        self.state.file_id_for_path(&normalize(path)).expect(MISSING)
     }
 
     /// Applies `change` to both the visible and the durable contents of a file.

@@ -74,7 +74,9 @@ impl DiskState {
         }
         let mut names = self.durable_names.clone();
         let mut files = self.files.clone();
-        for (unsynced, survival) in self.unsynced().iter().zip(survivals(plan, self.unsynced())) {
+        for (unsynced, survival) in
+            self.unsynced_changes().iter().zip(survivals(plan, self.unsynced_changes()))
+        {
             if survival == Survival::Gone {
                 continue;
             }

@@ -50,12 +50,12 @@ pub enum Fault {
     /// The disk is full. Nothing is written.
     StorageFull,
     /// A sync fails and makes nothing durable.
-    SyncFails(FailedSync),
+    SyncFails(SyncFailureMode),
 }
 
 /// What happens to the changes that a failed sync should have saved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum FailedSync {
+pub enum SyncFailureMode {
     /// The changes are marked as clean, as on Linux, so no later sync persists them.
     Dropped,
     /// The changes remain dirty, and the next sync persists them.
@@ -69,7 +69,7 @@ impl Fault {
             Fault::Error(kind) => io::Error::new(kind, "simulated failure"),
             Fault::DeviceError | Fault::SyncFails(_) => device_error(),
             Fault::ShortWrite(_) => io::Error::other("simulated short write"),
-            Fault::StorageFull => storage_full(),
+            Fault::StorageFull => storage_full_error(),
         }
     }
 }
@@ -78,7 +78,7 @@ pub(super) fn device_error() -> io::Error {
     io::Error::from_raw_os_error(libc::EIO)
 }
 
-pub(super) fn storage_full() -> io::Error {
+pub(super) fn storage_full_error() -> io::Error {
     io::Error::from_raw_os_error(libc::ENOSPC)
 }
 
@@ -109,7 +109,7 @@ pub(super) struct FaultInjector {
 }
 
 impl FaultInjector {
-    pub(super) fn count(&self) -> u64 {
+    pub(super) fn call_count(&self) -> u64 {
         self.trace.len() as u64
     }
 
@@ -135,7 +135,7 @@ impl FaultInjector {
 
     /// Records a call in the trace and decides its outcome.
     pub(super) fn begin_call(&mut self, kind: CallKind, path: &Path) -> CallOutcome {
-        let number = self.count() + 1;
+        let number = self.call_count() + 1;
         self.trace.push(DiskCall { number, kind, path: path.into() });
         if self.is_crashed {
             return CallOutcome::Crash { torn: 0 };

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::fault::{CallKind, CallOutcome, FailedSync, Fault, crashed_error, device_error};
+use super::fault::{CallKind, CallOutcome, Fault, SyncFailureMode, crashed_error, device_error};
 use super::state::{DiskState, FileContents, FileId, OpenedFile};
 use super::{Reads, SimDisk};
 use crate::disk::{Access, DiskFile};
@@ -272,7 +272,7 @@ impl DiskFile for SimFile {
                 Ok(())
             }
             CallOutcome::Fail(fault) => {
-                if fault == Fault::SyncFails(FailedSync::Dropped) {
+                if fault == Fault::SyncFails(SyncFailureMode::Dropped) {
                     machine.state.abandon_file_changes(self.file);
                 }
                 Err(fault.to_io_error())

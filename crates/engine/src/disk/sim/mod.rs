@@ -36,7 +36,7 @@
 //! Calls that reach the device are numbered from 1, and [`SimDisk::trace`] lists them. At any given
 //! call, the machine can crash ([`SimDisk::crash_at`]) or the call can fail ([`SimDisk::fail_at`]).
 //!
-//! A failed sync makes nothing durable. With [`FailedSync::Dropped`], it also marks the changes as
+//! A failed sync makes nothing durable. With [`SyncFailureMode::Dropped`], it also marks the changes as
 //! clean, as Linux does. A later successful sync then does not persist them, although they may
 //! still survive a crash before that sync.
 //!
@@ -47,7 +47,7 @@
 //! # Limits
 //! The disk never loses synced data unless a test corrupts it. Pages are evicted only by
 //! [`SimDisk::evict_pages`], and eviction never loses their contents. The clocks advance only
-//! through [`SimDisk::advance`]. Races between readers and writers of the same bytes are not
+//! through [`SimDisk::advance_clocks`]. Races between readers and writers of the same bytes are not
 //! detected.
 //!
 //! Runs are deterministic if the caller is: the same sequence of calls produces the same trace,
@@ -72,7 +72,7 @@ mod random;
 mod state;
 
 pub use crash::CrashPlan;
-pub use fault::{CallKind, DiskCall, FailedSync, Fault};
+pub use fault::{CallKind, DiskCall, Fault, SyncFailureMode};
 pub use panicking::PanickingDisk;
 pub use random::Random;
 
@@ -137,7 +137,7 @@ impl SimDisk {
 
     /// Returns the number of calls that have reached the device.
     pub fn calls(&self) -> u64 {
-        self.lock_machine().calls.count()
+        self.lock_machine().calls.call_count()
     }
 
     /// Returns all calls that have reached the device, in order.
@@ -209,17 +209,17 @@ impl SimDisk {
 
     /// Returns the number of reads that missed the page cache.
     pub fn cold_reads(&self) -> u64 {
-        self.cold_reads_of("")
+        self.cold_reads_on_thread("")
     }
 
     /// Returns the number of reads that missed the page cache on threads whose names start with
     /// `thread`.
-    pub fn cold_reads_of(&self, thread: &str) -> u64 {
-        self.lock_machine().page_cache.cold_reads(thread)
+    pub fn cold_reads_on_thread(&self, thread: &str) -> u64 {
+        self.lock_machine().page_cache.cache_miss_count(thread)
     }
 
     /// Advances both the monotonic clock and the wall clock.
-    pub fn advance(&self, by: Duration) {
+    pub fn advance_clocks(&self, by: Duration) {
         let mut machine = self.lock_machine();
         machine.monotonic += by;
         machine.wall_clock.0.0 += u64::try_from(by.as_millis()).unwrap_or(u64::MAX);
@@ -232,20 +232,20 @@ impl SimDisk {
 
     /// Returns the number of changes that a power failure could currently undo.
     pub fn unsynced_change_count(&self) -> usize {
-        self.lock_machine().state.unsynced().len()
+        self.lock_machine().state.unsynced_changes().len()
     }
 
     /// Returns the number of unsynced changes to file contents and directory entries, excluding
     /// changes of file length.
-    pub fn unsynced_writes(&self) -> usize {
+    pub fn unsynced_write_count(&self) -> usize {
         let machine = self.lock_machine();
-        let changes = machine.state.unsynced().iter().map(|unsynced| &unsynced.change);
+        let changes = machine.state.unsynced_changes().iter().map(|unsynced| &unsynced.change);
         changes.filter(|change| !matches!(change, DiskChange::Resize { .. })).count()
     }
 
     /// Returns the crash scenarios worth testing for the currently unsynced changes.
     pub fn crash_plans(&self) -> Vec<CrashPlan> {
-        crash::crash_plans_for(self.lock_machine().state.unsynced())
+        crash::crash_plans_for(self.lock_machine().state.unsynced_changes())
     }
 
     /// Returns a copy of the disk as it would be after the crash described by `plan`. Clocks,
@@ -338,7 +338,7 @@ impl Disk for SimDisk {
         match machine.calls.begin_call(CallKind::SyncDirectory, &path) {
             CallOutcome::Proceed => machine.state.sync_directory(&path),
             CallOutcome::Fail(fault) => {
-                if fault == Fault::SyncFails(FailedSync::Dropped) {
+                if fault == Fault::SyncFails(SyncFailureMode::Dropped) {
                     machine.state.abandon_directory_changes(&path);
                 }
                 Err(fault.to_io_error())
@@ -367,7 +367,8 @@ impl Disk for SimDisk {
 
     fn lock_directory_of(&self, path: &Path) -> Result<Box<dyn DiskLock>, LockError> {
         let path = normalize(path);
-        let taken = self.call(CallKind::Lock, &path, |state| state.lock_directory_of(&path));
+        let taken =
+            self.call(CallKind::Lock, &path, |state| state.lock_without_creating_file(&path));
         if !taken.map_err(LockError::Io)? {
             return Err(LockError::Held(None));
         }

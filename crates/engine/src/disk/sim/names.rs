@@ -13,7 +13,7 @@ use crate::disk::Access;
 impl DiskState {
     pub(super) fn open(&mut self, path: &Path, access: Access) -> io::Result<OpenedFile> {
         let file = match access {
-            Access::ReadOnly | Access::ReadWrite { .. } => self.file_at(path)?,
+            Access::ReadOnly | Access::ReadWrite { .. } => self.file_id_for_path(path)?,
             Access::CreateNew { .. } => {
                 self.check_vacant(path)?;
                 let file = self.new_file();
@@ -39,7 +39,7 @@ impl DiskState {
         if self.directories.contains(from) {
             return self.rename_directory(from, to);
         }
-        let file = self.file_at(from)?;
+        let file = self.file_id_for_path(from)?;
         self.check_parent(to)?;
         if self.directories.contains(to) {
             return Err(io::ErrorKind::IsADirectory.into());
@@ -76,20 +76,20 @@ impl DiskState {
     }
 
     pub(super) fn remove(&mut self, path: &Path) -> io::Result<()> {
-        self.file_at(path)?;
+        self.file_id_for_path(path)?;
         self.change_names([(path, None)]);
         Ok(())
     }
 
     pub(super) fn hard_link(&mut self, from: &Path, to: &Path) -> io::Result<()> {
-        let file = self.file_at(from)?;
+        let file = self.file_id_for_path(from)?;
         self.check_vacant(to)?;
         self.change_names([(to, Some(file))]);
         Ok(())
     }
 
     pub(super) fn link_count(&self, path: &Path) -> io::Result<u64> {
-        let file = self.file_at(path)?;
+        let file = self.file_id_for_path(path)?;
         Ok(self.names.values().filter(|named| **named == file).count() as u64)
     }
 
@@ -133,7 +133,7 @@ impl DiskState {
             DiskChange::Names { awaits, .. } => !awaits.is_empty(),
             DiskChange::Write { .. } | DiskChange::Resize { .. } => true,
         });
-        self.forget_unreachable();
+        self.remove_unreachable_files();
         Ok(())
     }
 
@@ -176,7 +176,7 @@ impl DiskState {
     }
 
     /// Takes the exclusive lock if it is free, without creating the lock file.
-    pub(super) fn lock_directory_of(&mut self, path: &Path) -> io::Result<bool> {
+    pub(super) fn lock_without_creating_file(&mut self, path: &Path) -> io::Result<bool> {
         self.check_parent(path)?;
         let is_free = !self.locks.contains_key(path);
         if is_free {
@@ -210,7 +210,7 @@ impl DiskState {
         change.apply_to_directory(&mut self.durable_names);
     }
 
-    pub(super) fn file_at(&self, path: &Path) -> io::Result<FileId> {
+    pub(super) fn file_id_for_path(&self, path: &Path) -> io::Result<FileId> {
         if self.directories.contains(path) {
             return Err(io::ErrorKind::IsADirectory.into());
         }
@@ -239,7 +239,7 @@ impl DiskState {
             };
         }
         let awaits = awaits.map(Path::to_owned).into();
-        self.push(DiskChange::Names { to, awaits });
+        self.record_unsynced_change(DiskChange::Names { to, awaits });
     }
 
     fn check_vacant(&self, path: &Path) -> io::Result<()> {
@@ -258,7 +258,7 @@ impl DiskState {
     }
 
     /// Drops files that have no directory entry or open handle, and that no crash could bring back.
-    pub(super) fn forget_unreachable(&mut self) {
+    pub(super) fn remove_unreachable_files(&mut self) {
         let mut reachable: BTreeSet<FileId> = self.names.values().copied().collect();
         reachable.extend(self.durable_names.values().filter_map(|name| name.file));
         for unsynced in &self.unsynced {

@@ -24,7 +24,7 @@ pub(super) struct PageCache {
 impl PageCache {
     /// Returns the number of reads that missed the cache on threads whose names start with
     /// `thread`.
-    pub(super) fn cold_reads(&self, thread: &str) -> u64 {
+    pub(super) fn cache_miss_count(&self, thread: &str) -> u64 {
         self.cold_reads.iter().filter(|(name, _)| name.starts_with(thread)).map(|(_, it)| it).sum()
     }
 

@@ -10,7 +10,7 @@ use crate::disk::{Access, Disk, DiskFile, DiskLock, LockError};
 use crate::ids::UnixMillis;
 
 /// Wraps another disk. All calls panic on the threads selected by
-/// [`panic_in`](PanickingDisk::panic_in).
+/// [`inject_panic_in_thread`](PanickingDisk::inject_panic_in_thread).
 #[derive(Clone, Debug)]
 pub struct PanickingDisk {
     disk: Arc<dyn Disk>,
@@ -58,12 +58,12 @@ impl PanickingDisk {
 
     /// Makes threads named `thread`, with or without a numeric suffix, panic at their next disk
     /// call.
-    pub fn panic_in(&self, thread: &str) {
+    pub fn inject_panic_in_thread(&self, thread: &str) {
         self.threads.set(thread, Calls::All);
     }
 
     /// Makes threads named `thread` panic the next time they sync a file.
-    pub fn panic_in_syncs_of(&self, thread: &str) {
+    pub fn inject_panic_on_sync(&self, thread: &str) {
         self.threads.set(thread, Calls::Syncs);
     }
 

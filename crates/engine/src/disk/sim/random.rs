@@ -63,7 +63,7 @@ impl Random {
     }
 
     /// Returns up to `count` distinct elements of `items`, in random order.
-    pub fn choose<T: Copy>(&mut self, count: usize, items: &[T]) -> Vec<T> {
+    pub fn choose_multiple<T: Copy>(&mut self, count: usize, items: &[T]) -> Vec<T> {
         let mut rest = items.to_vec();
         let mut chosen = Vec::new();
         while chosen.len() < count && !rest.is_empty() {

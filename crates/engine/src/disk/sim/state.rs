@@ -13,7 +13,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::fault::storage_full;
+use super::fault::storage_full_error;
 
 /// Identifies a file independently of its paths, like an inode number.
 pub(super) type FileId = u64;
@@ -175,7 +175,7 @@ impl DiskState {
             return Ok(());
         }
         if length - current > self.free_space() {
-            return Err(storage_full());
+            return Err(storage_full_error());
         }
         self.change_bytes(file, DiskChange::Resize { file, length });
         Ok(())
@@ -211,16 +211,16 @@ impl DiskState {
         self.capacity.saturating_sub(used)
     }
 
-    pub(super) fn unsynced(&self) -> &[UnsyncedChange] {
+    pub(super) fn unsynced_changes(&self) -> &[UnsyncedChange] {
         &self.unsynced
     }
 
     fn change_bytes(&mut self, file: FileId, change: DiskChange) {
         change.apply(Arc::make_mut(&mut self.contents_mut(file).live));
-        self.push(change);
+        self.record_unsynced_change(change);
     }
 
-    pub(super) fn push(&mut self, change: DiskChange) {
+    pub(super) fn record_unsynced_change(&mut self, change: DiskChange) {
         self.unsynced.push(UnsyncedChange {
             order: self.next_order,
             change,
@@ -237,7 +237,7 @@ impl DiskState {
         let mut state = self.clone();
         state.locks.clear();
         state.files.values_mut().for_each(|file| file.handles = 0);
-        state.forget_unreachable();
+        state.remove_unreachable_files();
         state
     }
 

@@ -465,7 +465,7 @@ fn a_failed_sync_that_dropped_the_changes_is_not_repaired_by_the_next() {
     let disk = new_disk();
     let file = create_synced(&disk, "file", b"old");
     file.write_at(0, b"new").unwrap();
-    disk.fail_next(CallKind::Sync, Fault::SyncFails(FailedSync::Dropped));
+    disk.fail_next(CallKind::Sync, Fault::SyncFails(SyncFailureMode::Dropped));
     file.sync().unwrap_err();
     assert_eq!(*file.read(0, 3).unwrap(), *b"new", "still seen");
     assert!(outcomes(&disk, "file").is_superset(&BTreeSet::from([some(b"old"), some(b"new")])));
@@ -482,7 +482,7 @@ fn a_failed_sync_that_kept_the_changes_is_repaired_by_the_next() {
     let disk = new_disk();
     let file = create_synced(&disk, "file", b"old");
     file.write_at(0, b"new").unwrap();
-    disk.fail_next(CallKind::Sync, Fault::SyncFails(FailedSync::Kept));
+    disk.fail_next(CallKind::Sync, Fault::SyncFails(SyncFailureMode::Kept));
     file.sync().unwrap_err();
     assert!(outcomes(&disk, "file").contains(&some(b"old")));
     file.sync().unwrap();
@@ -494,11 +494,11 @@ fn a_failed_directory_sync_may_drop_names() {
     let disk = new_disk();
     let folder = Path::new(FOLDER);
     create(&disk, "kept", b"k").sync().unwrap();
-    disk.fail_next(CallKind::SyncDirectory, Fault::SyncFails(FailedSync::Kept));
+    disk.fail_next(CallKind::SyncDirectory, Fault::SyncFails(SyncFailureMode::Kept));
     disk.sync_directory(folder).unwrap_err();
     disk.sync_directory(folder).unwrap();
     create(&disk, "dropped", b"d").sync().unwrap();
-    disk.fail_next(CallKind::SyncDirectory, Fault::SyncFails(FailedSync::Dropped));
+    disk.fail_next(CallKind::SyncDirectory, Fault::SyncFails(SyncFailureMode::Dropped));
     disk.sync_directory(folder).unwrap_err();
     disk.sync_directory(folder).unwrap();
     let image = disk.crashed_image(CrashPlan::KeepAll);
@@ -717,7 +717,7 @@ fn clocks_move_only_when_they_are_set() {
     let disk = SimDisk::new();
     let wall = disk.wall_clock();
     let monotonic = disk.monotonic();
-    disk.advance(Duration::from_millis(1500));
+    disk.advance_clocks(Duration::from_millis(1500));
     assert_eq!(disk.wall_clock(), UnixMillis(wall.0 + 1500));
     assert_eq!(disk.monotonic(), monotonic + Duration::from_millis(1500));
     disk.set_wall_clock(UnixMillis(5));

@@ -11,16 +11,19 @@ use crate::ids::{EntryId, Sequence, ShardId};
 use crate::index::HashSeed;
 use crate::options::{Durability, Options};
 use crate::replicated::{NewEntry, Payload};
+use crate::store::changes::meter::{MeteredRecord, RecordMeter, RecordWeight};
 use crate::store::contents::StoreContents;
-use crate::store::meter::{MeteredRecord, RecordMeter, RecordWeight};
 use crate::{KeyspaceNumber, KvStore, ScanPosition, ScanStatus, ValueTag, WriteBatch};
 
 fn options(disk: &SimDisk) -> Options {
-    Options::tiny().memory_budget(0).durability(Durability::Os).disk(Arc::new(disk.clone()))
+    Options::tiny_for_tests()
+        .memory_budget(0)
+        .durability(Durability::Os)
+        .disk(Arc::new(disk.clone()))
 }
 
 fn open(disk: &SimDisk) -> KvStore {
-    KvStore::open_with("/store", options(disk).colliding_hashes()).unwrap()
+    KvStore::open_with("/store", options(disk).with_colliding_hashes()).unwrap()
 }
 
 fn after_kill(disk: &SimDisk) -> KvStore {
@@ -40,7 +43,7 @@ pub(crate) fn store_with_cold_key(key: &str) -> (SimDisk, KvStore) {
     let store = open(&disk);
     store.set(key, "stale").unwrap();
     store.set(key, "old").unwrap();
-    store.core().log_end.lock().retire_active_if_used();
+    store.core().log_end.lock().retire_segment_if_nonempty();
     store.core().syncer.seal_full_segments().unwrap();
     store.checkpoint().unwrap();
     disk.evict_pages();
@@ -52,7 +55,7 @@ pub(crate) fn store_with_cold_key(key: &str) -> (SimDisk, KvStore) {
 fn with_displaced(owner: &str, writer: &str) -> (SimDisk, KvStore) {
     let (disk, store) = store_with_cold_key(owner);
     let before = disk.cold_reads();
-    assert!(!store.reader().would_set_wait_for_disk(writer.as_bytes()));
+    assert!(!store.reader().write_requires_disk_read(writer.as_bytes()));
     store.set(writer, "new").unwrap();
     assert_eq!((displaced(&store), disk.cold_reads()), (1, before));
     (disk, store)
@@ -63,7 +66,7 @@ fn displaced(store: &KvStore) -> usize {
         unreachable!("the default keyspace is hashed")
     };
     let mut count = 0;
-    index.for_each_displaced(|_, _| count += 1);
+    index.for_each_displaced_entry(|_, _| count += 1);
     count
 }
 
@@ -103,7 +106,7 @@ fn a_displaced_key_is_set_and_removed() {
     let [a, b, _] = colliding_keys();
     let (disk, store) = with_displaced(&a, &b);
     disk.evict_pages();
-    assert!(store.reader().would_set_wait_for_disk(a.as_bytes()));
+    assert!(store.reader().write_requires_disk_read(a.as_bytes()));
     store.set(&a, "newer").unwrap();
     assert_eq!((values(store.iter()).as_str(), store.len()), ("new newer", 2));
 
@@ -149,9 +152,9 @@ fn counts_include_a_displaced_key() {
     for count in counts {
         let (_disk, store) = with_displaced(&a, &b);
         store.remove(&b).unwrap();
-        assert!(store.len_needs_disk() && store.estimated_len() == 0);
+        assert!(store.len_requires_disk_read() && store.estimated_len() == 0);
         assert_eq!(count(&store), 1);
-        assert!(!store.len_needs_disk());
+        assert!(!store.len_requires_disk_read());
     }
 }
 
@@ -163,9 +166,9 @@ fn verification_waits_for_the_disk_on_any_thread() {
         unreachable!("the default keyspace is hashed")
     };
     let table = store.contents().hash(a.as_bytes()).table();
-    let entry = index.entries_with_displaced(table).1[0].entry;
+    let entry = index.entries_including_displaced(table).1[0].entry;
     let verify = || verify_entry(&store.contents().segments, index, table, entry);
-    DiskWait::Refused.during(verify).unwrap();
+    DiskWaitPolicy::Refused.during(verify).unwrap();
     assert_eq!(store.estimated_len(), 2);
 }
 
@@ -261,10 +264,10 @@ fn nothing_is_displaced_while_others_need_all_entries() {
         let _rewrite = (obstacle == 2).then(|| RewriteGuard::begin(segments, keyspaces, &first));
         match obstacle {
             3 => store.set_meter(Some(Arc::new(NoSums))),
-            4 => first.mark_has_deadlines(),
+            4 => first.set_has_deadline_records(),
             _ => {}
         }
-        assert!(store.reader().would_set_wait_for_disk(b.as_bytes()), "{obstacle}");
+        assert!(store.reader().write_requires_disk_read(b.as_bytes()), "{obstacle}");
         store.apply(&batch, appended.unwrap_or_else(|| store.append(&batch).unwrap())).unwrap();
         assert_eq!(displaced(&store), 0, "{obstacle}");
     }
@@ -294,7 +297,7 @@ fn the_memory_of_displaced_entries_is_limited() {
     }
     assert_eq!(displaced(&store) as u64, MIN_BACKLOG_BYTES.div_ceil(DisplacedEntry::bytes(&key)));
     let StoreContents { segments, keyspaces, .. } = store.contents();
-    verify_if_due(segments, keyspaces);
+    verify_blind_writes_if_due(segments, keyspaces);
     assert!(keyspaces.backlog.is_empty());
 }
 
@@ -309,9 +312,9 @@ fn an_entry_is_applied_without_reading_the_old_record() {
         let mut batch = WriteBatch::new();
         batch.set(writer, &long);
         log.append(&[NewEntry { id, payload: Payload::Effects(&batch) }]).unwrap();
-        assert!(!store.reader().would_set_wait_for_disk(writer.as_bytes()));
+        assert!(!store.reader().write_requires_disk_read(writer.as_bytes()));
         log.apply(id.index).unwrap();
-        assert_eq!((store.estimated_keyspaces()[0].len, displaced(&store)), (1, 1));
+        assert_eq!((store.keyspaces_with_estimated_len()[0].len, displaced(&store)), (1, 1));
         store.checkpoint().unwrap();
         assert_eq!(values(store.iter()), expected);
         assert_eq!(values(after_kill(&disk).iter()), expected);

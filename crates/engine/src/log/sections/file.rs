@@ -33,7 +33,8 @@ fn checksum(segments: &Segments, segment: &Segment, offset: usize, bytes: &[u8])
 }
 
 pub(super) fn exists(segments: &Segments, segment: &Segment) -> bool {
-    segment.is_sealed() && segments.disk.links(&segments.names.section_index(segment.id)).is_ok()
+    segment.is_sealed()
+        && segments.disk.links(&segments.names.section_index_path(segment.id)).is_ok()
 }
 
 pub(super) fn write(segments: &Segments, segment: &Segment, runs: &mut [Run]) -> io::Result<()> {
@@ -50,7 +51,7 @@ pub(super) fn write(segments: &Segments, segment: &Segment, runs: &mut [Run]) ->
     for block in runs.chunks(BLOCK) {
         add(block.iter().flat_map(|run| run.0.to_le_bytes()).collect());
     }
-    let path = segments.names.section_index(segment.id);
+    let path = segments.names.section_index_path(segment.id);
     let capacity = bytes.len() as u64;
     // If an old file cannot be removed, creating the new one reports the failure.
     let _ = segments.disk.remove(&path);
@@ -66,7 +67,7 @@ pub(super) fn read(
     segment: &Segment,
     wanted: &[Range<u16>],
 ) -> Option<Vec<Run>> {
-    let path = segment.is_sealed().then(|| segments.names.section_index(segment.id))?;
+    let path = segment.is_sealed().then(|| segments.names.section_index_path(segment.id))?;
     let file = segments.disk.open(&path, Access::ReadOnly).ok()?;
     let checked = |offset: usize, length: usize| {
         let mut bytes = file.read_copy(offset as u64, length + CHECKSUM).ok()?;

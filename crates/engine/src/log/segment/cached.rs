@@ -15,7 +15,7 @@ use super::Segment;
 use crate::disk::{DirectRead, DiskFile};
 use crate::error::{Error, Result};
 use crate::ids::Location;
-use crate::log::misses::{CacheMisses, DiskWait, FetchScope};
+use crate::log::misses::{CacheMisses, DiskWaitPolicy, FetchScope};
 use crate::log::record_cache::{LONGEST, RecordCacheKey};
 use crate::reclaim::Guard;
 use crate::record::{self, Header};
@@ -64,7 +64,7 @@ impl Segment {
             let header = Header::decode(&bytes).expect("cached records were checked");
             return Ok(Some(CachedRecord { header, bytes }));
         }
-        if DiskWait::is_disk_wait_forbidden() && !self.is_in_page_cache(guard, offset) {
+        if DiskWaitPolicy::is_disk_wait_forbidden() && !self.is_in_page_cache(guard, offset) {
             CacheMisses::record_miss(self, offset, need);
             return Err(Error::NotInMemory);
         }
@@ -74,8 +74,8 @@ impl Segment {
     /// Returns whether reads must consult [`read_from_cache`](Segment::read_from_cache) before
     /// accessing the file.
     #[inline]
-    pub(super) fn may_be_cold(&self) -> bool {
-        self.memory.is_exceeded() || DiskWait::is_disk_wait_forbidden()
+    pub(super) fn needs_cache_lookup(&self) -> bool {
+        self.memory.is_exceeded() || DiskWaitPolicy::is_disk_wait_forbidden()
     }
 
     /// Returns whether the record at `offset` can be read without waiting for the device, as far as
@@ -114,7 +114,7 @@ impl Segment {
 
     /// Returns whether all records in `run` are in the page cache, and otherwise records a miss for
     /// each of them. They must be [adjacent](Segment::are_adjacent) and in ascending order.
-    pub fn check_run_resident(&self, guard: &Guard, run: &[Location]) -> bool {
+    pub fn check_records_resident(&self, guard: &Guard, run: &[Location]) -> bool {
         debug_assert!(run.is_sorted());
         let (Some(first), Some(last)) = (run.first(), run.last()) else { return true };
         let file = self.open_file(guard);
@@ -150,7 +150,7 @@ impl Segment {
             let read = |length| self.open_file(guard).read(offset, length).map(Vec::from);
             let keep = |length| read(length).map(|bytes| self.keep(offset, &bytes));
             if let Ok(CacheAdmission::NeedsBytes(length)) =
-                keep(self.speculative_read(guard, offset).length)
+                keep(self.speculative_read_request(guard, offset).length)
             {
                 let _ = keep(length);
             }
@@ -158,7 +158,7 @@ impl Segment {
     }
 
     /// Returns a read request that is likely to cover the whole record at `offset`.
-    pub fn speculative_read<'g>(&'g self, guard: &'g Guard, offset: u64) -> DirectRead<'g> {
+    pub fn speculative_read_request<'g>(&'g self, guard: &'g Guard, offset: u64) -> DirectRead<'g> {
         let usual = self.memory.usual_length.load(Ordering::Relaxed).max(SHORTEST_READ);
         let length = usual.min(self.end().saturating_sub(offset)) as usize;
         DirectRead { file: self.open_file(guard), offset, length }

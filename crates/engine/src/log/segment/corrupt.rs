@@ -51,7 +51,7 @@ impl CorruptRecords {
     /// Returns the recovered key of a corrupt record. Returns `error` if the key is unknown or the
     /// error is not caused by corruption.
     #[cold]
-    pub fn recovered_key_or(&self, offset: u64, error: Error) -> Result<Vec<u8>> {
+    pub fn recovered_key_or_error(&self, offset: u64, error: Error) -> Result<Vec<u8>> {
         if error.is_corruption() { self.key(offset).ok_or(error) } else { Err(error) }
     }
 }

@@ -82,7 +82,7 @@ impl Segment {
     ) -> Option<R> {
         let file = self.open_file(guard);
         let memory = &self.memory;
-        let is_cold = self.may_be_cold();
+        let is_cold = self.needs_cache_lookup();
         let read = |from: usize, length: usize| {
             let at = offset + from as u64;
             let is_there =
@@ -94,7 +94,7 @@ impl Segment {
         }
         let header = Header::decode(&read(0, HEADER_LENGTH)?).ok().filter(is_long)?;
         let bytes = read(0, header.key_range().end + VALUE_START)?;
-        let record = header.view_partial(&bytes);
+        let record = header.view_partial_record(&bytes);
         let start = Some(self.fingerprint(offset, &header, &record))
             .filter(|it| memory.checked_starts.contains(*it))?;
         if matches!(part, ValuePart::Start) {

@@ -10,7 +10,7 @@ use crate::cpu_cache::{PREFETCHED_BYTES, prefetch, prefetch_block};
 use crate::disk::DiskFile;
 use crate::error::{Error, Result};
 use crate::ids::{Sequence, UnixMillis};
-use crate::log::misses::{FetchScope, is_too_long};
+use crate::log::misses::{FetchScope, exceeds_max_record_length};
 use crate::manifest::SegmentRole;
 use crate::reclaim::Guard;
 use crate::record::{self, Header, Record, RecordDecodeError, RecordKind, StoredRecord};
@@ -107,7 +107,7 @@ impl Segment {
         offset: u64,
         take: impl FnMut(&Header, &Record<'_>) -> R,
     ) -> Result<R> {
-        if self.may_be_cold() {
+        if self.needs_cache_lookup() {
             return last_result(take, |take| self.cold_record(guard, offset, take));
         }
         self.read_record_uncached(guard, offset, take)
@@ -193,7 +193,7 @@ impl Segment {
     }
 
     /// Reads only the header of the record at `offset`, so the checksum is not verified.
-    pub fn header(&self, guard: &Guard, offset: u64) -> Result<Header> {
+    pub fn read_header(&self, guard: &Guard, offset: u64) -> Result<Header> {
         if let Some(cached) = self.read_from_cache(guard, offset, FetchScope::Record)? {
             return Ok(cached.header);
         }
@@ -234,15 +234,11 @@ impl Segment {
         offset: u64,
         key: &[u8],
     ) -> Result<Option<MatchedRecord>> {
-        if self.may_be_cold()
+        if self.needs_cache_lookup()
             && let Some(CachedRecord { header, bytes }) =
                 self.read_from_cache(guard, offset, FetchScope::Record)?
         {
-            return Ok(MatchedRecord::of(
-                &header,
-                &header.view(&bytes).without_decompression(),
-                key,
-            ));
+            return Ok(MatchedRecord::of(&header, &header.view(&bytes).into_raw_record(), key));
         }
         let file = self.open_file(guard);
         if !file.has_faulted()
@@ -259,14 +255,14 @@ impl Segment {
                 false => Ok(None),
             });
         found.or_else(|error| {
-            Ok((self.corrupt.recovered_key_or(offset, error)? == key)
+            Ok((self.corrupt.recovered_key_or_error(offset, error)? == key)
                 .then(|| MatchedRecord::corrupt(key)))
         })
     }
 
     /// Reads a record like [`record`](Segment::record), but passes only its key to `take`.
     pub fn key<R>(&self, guard: &Guard, offset: u64, take: impl Fn(&[u8]) -> R) -> Result<R> {
-        if self.may_be_cold()
+        if self.needs_cache_lookup()
             && let Some(CachedRecord { header, bytes }) =
                 self.read_from_cache(guard, offset, FetchScope::Record)?
         {
@@ -295,7 +291,7 @@ impl Segment {
         } else {
             FetchScope::Record
         };
-        if self.may_be_cold()
+        if self.needs_cache_lookup()
             && let Some(CachedRecord { header, bytes }) =
                 self.read_from_cache(guard, offset, need)?
         {
@@ -308,8 +304,9 @@ impl Segment {
         {
             return Ok(cmp::Ordering::Equal);
         }
-        self.stored_key(guard, offset, |own| own.cmp(key))
-            .or_else(|error| Ok(self.corrupt.recovered_key_or(offset, error)?.as_slice().cmp(key)))
+        self.stored_key(guard, offset, |own| own.cmp(key)).or_else(|error| {
+            Ok(self.corrupt.recovered_key_or_error(offset, error)?.as_slice().cmp(key))
+        })
     }
 
     /// Matches a key like [`match_key`](Segment::match_key), but always verifies the checksum.
@@ -346,7 +343,7 @@ impl Segment {
 
     /// Returns whether the record at `offset` is intact and contains exactly `value`.
     pub fn has_value(&self, guard: &Guard, offset: u64, value: &[u8]) -> bool {
-        let Ok(header) = self.header(guard, offset) else { return false };
+        let Ok(header) = self.read_header(guard, offset) else { return false };
         if header.kind() != RecordKind::Set || header.value_length() != value.len() {
             return false;
         }
@@ -369,7 +366,7 @@ impl Segment {
         let readable = self.end().saturating_sub(offset);
         let start = read_bytes(file, source, offset, readable.min(FIRST_FETCH) as usize);
         let malformed = |why: RecordDecodeError| Error::corrupt(&self.path, offset, why.describe());
-        let start = match start.map_err(|error| self.read_error(offset, error)) {
+        let start = match start.map_err(|error| self.map_read_error(offset, error)) {
             // The speculative read may have hit an unreadable area beyond the record, so retry with
             // just the header.
             Err(error) if error.is_unreadable() => self.fetch(
@@ -389,7 +386,7 @@ impl Segment {
             let stored = header.check(&start, self.salt, offset).map_err(malformed)?;
             return self.take_plain(&header, stored, take).map_err(malformed);
         }
-        if is_too_long(length) {
+        if exceeds_max_record_length(length) {
             return Err(Error::LongRecord);
         }
         if length > LONG_RECORD
@@ -411,11 +408,11 @@ impl Segment {
         length: usize,
     ) -> Result<Cow<'a, [u8]>> {
         let bytes = read_bytes(file, source, offset, length);
-        bytes.map_err(|error| self.read_error(offset, error))
+        bytes.map_err(|error| self.map_read_error(offset, error))
     }
 
     /// Converts an I/O error from a read, treating an unexpected end of file as corruption.
-    pub fn read_error(&self, offset: u64, error: io::Error) -> Error {
+    pub fn map_read_error(&self, offset: u64, error: io::Error) -> Error {
         if error.kind() == io::ErrorKind::UnexpectedEof {
             return Error::corrupt(&self.path, offset, "the file ends before its data does");
         }

@@ -8,12 +8,12 @@ use super::{NEW_SEGMENT, Segments};
 use crate::disk::{Access, DiskFile, UpdateFailure};
 use crate::error::{Error, Result};
 use crate::ids::Sequence;
-use crate::log::reserve::{ReleaseOutcome, ReserveShares, SpaceClaim, TOLERATED_TOMBSTONES};
+use crate::log::reserve::{ReleaseOutcome, ReserveQuotas, SpaceClaim, TOMBSTONE_TOLERANCE_DIVISOR};
 use crate::log::segment::{HEADER_LENGTH, Segment, encode_header};
 use crate::manifest::{SegmentEntry, SegmentRole, SegmentState};
 use crate::record::ChecksumSalt;
 
-/// When the segment size is [limited](Segments::limit_size_for_volume), it is chosen so that this
+/// When the segment size is [limited](Segments::cap_segment_size_for_volume), it is chosen so that this
 /// many segments fit on the volume.
 const SEGMENTS_IN_VOLUME: u64 = 32;
 /// Lower bound in bytes for the segment size limit derived from the volume size.
@@ -32,18 +32,18 @@ impl Segments {
 
     /// Limits the segment size to a small fraction of the volume, so that compaction works in small
     /// steps and needs little extra space.
-    pub fn limit_size_for_volume(&self) {
+    pub fn cap_segment_size_for_volume(&self) {
         if self.segment_size <= MIN_SIZE_LIMIT {
             return;
         }
         let Ok(free) = self.disk.free_space(self.names.folder()) else { return };
-        let log: u64 = self.all().iter().map(|segment| segment.records_length()).sum();
+        let log: u64 = self.all().iter().map(|segment| segment.total_record_bytes()).sum();
         let limit = (log.saturating_add(free) / SEGMENTS_IN_VOLUME).max(MIN_SIZE_LIMIT);
         self.size_limit.store(limit, Ordering::Relaxed);
     }
 
-    /// Undoes [`limit_size_for_volume`](Segments::limit_size_for_volume).
-    pub fn lift_size_limit(&self) {
+    /// Undoes [`cap_segment_size_for_volume`](Segments::cap_segment_size_for_volume).
+    pub fn remove_size_limit(&self) {
         self.size_limit.store(u64::MAX, Ordering::Relaxed);
     }
 
@@ -75,7 +75,7 @@ impl Segments {
         if claim == SpaceClaim::Growth {
             return action();
         }
-        self.reserve.set_shares(self.shares(0));
+        self.reserve.set_quotas(self.shares(0));
         let has_room = || self.reserve.available_bytes(claim) >= bytes;
         if self.reserve.is_partly_used() && !has_room() {
             return Err(Error::DiskFull { path: self.names.folder().to_owned() });
@@ -110,7 +110,7 @@ impl Segments {
         if claim != SpaceClaim::Growth {
             return self.with_reserve(claim, growth, grow);
         }
-        let grown = match self.restore_reserve(growth) {
+        let grown = match self.replenish_disk_reserve(growth) {
             Err(Error::DiskFull { .. }) => Err(Error::DiskFull { path: segment.path.clone() }),
             restored => restored.and_then(|()| grow()),
         };
@@ -123,25 +123,25 @@ impl Segments {
     /// # Errors
     /// Returns [`Error::DiskFull`] if the reserve could not be fully restored, and [`Error::Io`] on
     /// other failures.
-    pub fn restore_reserve(&self, growth: u64) -> Result<()> {
+    pub fn replenish_disk_reserve(&self, growth: u64) -> Result<()> {
         self.reserve.replenish(self.shares(0), self.shares(growth))
     }
 
     /// Computes how much disk space to reserve for each purpose once the log has grown by `growth`
     /// bytes.
-    pub fn shares(&self, growth: u64) -> ReserveShares {
+    pub fn shares(&self, growth: u64) -> ReserveQuotas {
         let registry = self.registry();
         let mut log = 0;
         let mut stale = 0;
         let mut tombstones: u64 = 0;
         for segment in registry.by_id.values() {
             let usage = segment.usage();
-            log += segment.records_length();
+            log += segment.total_record_bytes();
             stale += usage.stale;
             tombstones += usage.tombstones;
         }
-        let garbage = stale + tombstones.saturating_sub(log / TOLERATED_TOMBSTONES);
-        ReserveShares::of(
+        let garbage = stale + tombstones.saturating_sub(log / TOMBSTONE_TOLERANCE_DIVISOR);
+        ReserveQuotas::of(
             log + growth,
             garbage,
             registry.by_id.len() as u64,
@@ -212,9 +212,9 @@ impl Segments {
         file.allocate(HEADER_LENGTH).map_err(|error| unchanged("extend", error))?;
         file.write_at(0, &header).map_err(|error| unchanged("write", error))?;
         file.sync().map_err(|error| {
-            UpdateFailure::in_doubt_unless_full(Error::io("sync", &path, error))
+            UpdateFailure::from_atomic_step_error(Error::io("sync", &path, error))
         })?;
-        self.sync_directory().map_err(UpdateFailure::in_doubt_unless_full)?;
+        self.sync_directory().map_err(UpdateFailure::from_atomic_step_error)?;
         Ok(file)
     }
 

@@ -31,13 +31,13 @@ impl Segments {
             return Ok(());
         }
         registry.has_compression = true;
-        self.save_or_fence(&registry).inspect_err(|_| registry.has_compression = false)
+        self.save_or_reject_writes(&registry).inspect_err(|_| registry.has_compression = false)
     }
 
     /// Rewrites the manifest with the current format version. Call this before logging anything
     /// that older builds would misread.
     pub fn upgrade_manifest(&self) -> Result<()> {
-        self.save_or_fence(&self.registry())
+        self.save_or_reject_writes(&self.registry())
     }
 
     /// Calls `read` with the keyspace catalog.
@@ -53,9 +53,9 @@ impl Segments {
         let mut registry = self.registry();
         let keyspaces = registry.keyspaces.clone();
         let oldest = registry.by_id.values().map(|segment| segment.born).min();
-        registry.keyspaces.prune_removed(oldest.unwrap_or(Sequence(u64::MAX)));
+        registry.keyspaces.prune_obsolete_removals(oldest.unwrap_or(Sequence(u64::MAX)));
         let changed = change(&mut registry.keyspaces)
-            .and_then(|changed| self.save_or_fence(&registry).map(|()| changed));
+            .and_then(|changed| self.save_or_reject_writes(&registry).map(|()| changed));
         if changed.is_err() {
             registry.keyspaces = keyspaces;
         }
@@ -66,7 +66,7 @@ impl Segments {
     pub fn set_origin(&self, origin: StoreOrigin) -> Result<()> {
         let mut registry = self.registry();
         registry.origin = origin;
-        self.save_or_fence(&registry)
+        self.save_or_reject_writes(&registry)
     }
 
     /// Writes the manifest with the current state of all segments.
@@ -76,10 +76,10 @@ impl Segments {
     /// nothing was changed, whereas [`Error::DiskFull`] does so only if the new manifest had
     /// already been renamed into place.
     pub fn save_manifest(&self) -> Result<()> {
-        self.save_or_fence(&self.registry())
+        self.save_or_reject_writes(&self.registry())
     }
 
-    pub(super) fn save_or_fence(&self, registry: &SegmentRegistry) -> Result<()> {
+    pub(super) fn save_or_reject_writes(&self, registry: &SegmentRegistry) -> Result<()> {
         self.fence.check()?;
         self.save(registry).map_err(|failed| {
             if let UpdateFailure::InDoubt(error) = &failed {
@@ -95,17 +95,17 @@ impl Segments {
     ) -> std::result::Result<(), UpdateFailure> {
         let manifest = self.manifest_of(registry);
         loop {
-            match manifest.try_to_save(&*self.disk, &self.names) {
+            match manifest.try_save(&*self.disk, &self.names) {
                 Err(UpdateFailure::Unchanged(Error::DiskFull { .. }))
                     if self.reserve.release(SpaceClaim::Manifest, NEW_SEGMENT)
                         == ReleaseOutcome::Some => {}
                 saved => break saved?,
             }
         }
-        self.clock.mark_recorded(manifest.clock);
+        self.clock.mark_persisted(manifest.clock);
         for entry in &manifest.segments {
             if let Some(segment) = registry.by_id.get(&entry.id) {
-                segment.set_manifest_synced(entry.synced);
+                segment.set_manifest_synced_offset(entry.synced);
             }
         }
         Ok(())

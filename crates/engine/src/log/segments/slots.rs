@@ -6,11 +6,11 @@ use std::sync::{Arc, OnceLock};
 use crate::ids::SegmentSlot;
 use crate::limits::MAX_LIVE_SEGMENTS;
 use crate::log::Segment;
-use crate::reclaim::{Guard, Published, pin};
+use crate::reclaim::{Guard, RcuCell, pin};
 
 const CHUNK: usize = 256;
 
-type Chunk = Box<[Published<Arc<Segment>>]>;
+type Chunk = Box<[RcuCell<Arc<Segment>>]>;
 
 /// A lock-free map from [`SegmentSlot`] to segment. It is allocated in chunks, so that a small
 /// store does not pay for the maximum size.
@@ -41,7 +41,7 @@ impl SegmentSlotTable {
             "a slot is reused only after its segment has left"
         );
         let chunk = self.chunks[usize::from(slot.0) / CHUNK]
-            .get_or_init(|| (0..CHUNK).map(|_| Published::empty()).collect());
+            .get_or_init(|| (0..CHUNK).map(|_| RcuCell::empty()).collect());
         chunk[usize::from(slot.0) % CHUNK].replace(segment, &pin());
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use fastrand::Rng;
 
 use super::{KINDS, Log, check, element};
-use crate::ordered::{EntryHead, RecordContent, Target, Tree, pin};
+use crate::ordered::{InlineKeyPrefix, RecordContent, Target, Tree, pin};
 
 fn compare(tree: &Tree, log: &Log, model: &BTreeMap<Vec<u8>, Target>, absent: &[Vec<u8>]) {
     check(tree, log);
@@ -13,8 +13,8 @@ fn compare(tree: &Tree, log: &Log, model: &BTreeMap<Vec<u8>, Target>, absent: &[
     let mut before = 0;
     let view = tree.view(&guard);
     for (key, target) in model {
-        let count = EntryHead::new(key, target.content).element_count();
-        assert_eq!(view.elements_before(key, log), Ok(before));
+        let count = InlineKeyPrefix::new(key, target.content).element_count();
+        assert_eq!(view.count_elements_before(key, log), Ok(before));
         before += count;
         let ((location, _), number) = view.nth_element(before - 1).expect("it exists");
         assert_eq!((location, number as u64), (target.location, count - 1));
@@ -23,7 +23,7 @@ fn compare(tree: &Tree, log: &Log, model: &BTreeMap<Vec<u8>, Target>, absent: &[
     assert_eq!(view.nth_element(before), None);
     for key in absent {
         let found = view
-            .floor(key, log)
+            .floor_entry(key, log)
             .expect("the log can be read")
             .map(|((at, _), is_equal)| (at, is_equal));
         let expected = model.range::<Vec<u8>, _>(..=key).next_back();
@@ -81,8 +81,8 @@ fn the_blocks_of_small_collections_are_found_without_a_read() {
         let key = element(number % 1000, number);
         let target = Target { location: log.append(&key), content: RecordContent::Block(9) };
         batch.insert(&key, target, &log).unwrap();
-        assert!(batch.view().candidates(&key).eq([target.location]));
-        batch.view().floor(&element(number % 1000, !number), &log).unwrap();
+        assert!(batch.view().candidate_locations(&key).eq([target.location]));
+        batch.view().floor_entry(&element(number % 1000, !number), &log).unwrap();
     }
     assert_eq!(log.reads.get(), 0);
 }

@@ -11,10 +11,10 @@ use crate::reclaim::pin;
 use crate::record::{Record, RecordKind, ValuePointer};
 use crate::recovery::Recovery;
 use crate::replicated::codec::{self, EntryHeader};
-use crate::replicated::for_each_effect;
+use crate::replicated::for_each_write_record;
 use crate::replicated::replay::CheckpointCoverage;
 use crate::replicated::tables::EntryLocation;
-use crate::store::deadline::ReusedValues;
+use crate::store::write::deadline::ReusedValues;
 
 impl Recovery<'_> {
     /// Replays a batch, given the offset and length of each record. If the batch is a replicated
@@ -97,7 +97,7 @@ impl Recovery<'_> {
         segment.record(&guard, offset, |_, record| {
             if record.kind == RecordKind::State {
                 if coverage == CheckpointCoverage::Unknown {
-                    segment.add_stale(length);
+                    segment.add_stale_bytes(length);
                 }
                 outcome = self.replay_state(segment, offset, record);
             } else if coverage == CheckpointCoverage::Unknown {
@@ -125,7 +125,7 @@ impl Recovery<'_> {
     /// Applies the effects of committed entries to the index.
     pub(in crate::recovery) fn replay_entries(&mut self, places: &[EntryLocation]) -> Result<()> {
         for place in places {
-            for_each_effect(place, |record, offset, length| {
+            for_each_write_record(place, |record, offset, length| {
                 self.replay_record(
                     &place.segment,
                     (offset, length),
@@ -148,26 +148,26 @@ impl Recovery<'_> {
         let mut values = Vec::new();
         for (number, (offset, _)) in batch.iter().enumerate() {
             let place = segment.record(&guard, *offset, |_, record| {
-                self.count_record(segment, record);
+                self.update_record_stats(segment, record);
                 ValuePointer::of(record)
             })?;
             if let Some(place) = place
                 && let Some(owner) = self.segments.by_id(place.segment)
             {
-                values.push((number, self.segments.hold_value(&owner, place)));
+                values.push((number, self.segments.acquire_value_hold(&owner, place)));
             }
         }
         Ok(values.into_iter().collect())
     }
 
-    pub(super) fn count_record(&mut self, segment: &Segment, record: &Record<'_>) {
+    pub(super) fn update_record_stats(&mut self, segment: &Segment, record: &Record<'_>) {
         self.report.records_replayed += 1;
         self.newest = self.newest.max(record.sequence);
         if segment.role == SegmentRole::Log {
             self.last_in_log = Some((segment.id, record.sequence));
         }
         if let Some(place) = ValuePointer::of(record) {
-            segment.mark_has_deadlines();
+            segment.set_has_deadline_records();
             if let Some(owner) = self.segments.by_id(place.segment) {
                 self.segments.mark_referenced(&owner);
             }
@@ -178,7 +178,7 @@ impl Recovery<'_> {
         let guard = pin();
         let mut outcome = Ok(());
         segment.record(&guard, offset, |_, record| {
-            self.count_record(segment, record);
+            self.update_record_stats(segment, record);
             outcome =
                 self.replay_record(segment, (offset, length), record, CheckpointCoverage::Unknown);
         })?;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use crate::error::{Error, Result, ignore_unreadable};
 use crate::ids::{KeyspaceNumber, Location, Sequence};
 use crate::index::{DisplacedEntry, EntryChange, KeyHash};
-use crate::keyspaces::blind::{self, DisplacedBacklog};
+use crate::keyspaces::blind::{self, DisplacedEntryBacklog};
 use crate::keyspaces::key_index::KeyIndex;
 use crate::log::Segment;
 use crate::log::keys::LogKeyReader;
@@ -36,12 +36,12 @@ impl Recovery<'_> {
         let keyspace = self.keyspaces.get(record.keyspace, &guard);
         if keyspace.is_none_or(|keyspace| keyspace.is_removed(record.key, record.sequence)) {
             if !is_counted {
-                segment.add_stale(length);
+                segment.add_stale_bytes(length);
             }
             return self.check_keyspace(segment, offset, record.keyspace);
         }
         if record.expires_at.is_some() && !is_counted {
-            segment.add_expiring(1);
+            segment.add_expiring_records(1);
         }
         if record.kind == RecordKind::Remove && !is_counted {
             segment.add_tombstone(length, record.sequence);
@@ -75,9 +75,9 @@ impl Recovery<'_> {
                     || old.sequence == record.sequence
                         && !supersedes_duplicate(record.kind, old.kind, coverage) =>
             {
-                let is_kept = old.value.is_some_and(|value| value.is_at(segment.id, offset));
+                let is_kept = old.value.is_some_and(|value| value.points_to(segment.id, offset));
                 if record.kind.has_value() && !is_counted && !is_kept {
-                    segment.add_stale(length);
+                    segment.add_stale_bytes(length);
                 }
                 return Ok(());
             }
@@ -119,13 +119,13 @@ impl Recovery<'_> {
         {
             return Ok(false);
         }
-        if self.displaced_bytes >= DisplacedBacklog::limit(&self.segments) {
-            self.verify_displaced()?;
+        if self.displaced_bytes >= DisplacedEntryBacklog::limit(&self.segments) {
+            self.verify_displaced_entries()?;
         }
         let guard = pin();
         let Some(keyspace) = self.keyspaces.get(record.keyspace, &guard) else { return Ok(false) };
         let found =
-            blind::find_displaceable_record(&self.segments, keyspace, (hash, record.key), &guard);
+            blind::find_blind_write_target(&self.segments, keyspace, (hash, record.key), &guard);
         // Skip reading the old record only if it precedes the replayed part of the log. A record
         // within that part may be newer than this one, or may be a tombstone.
         let found = found.filter(|(segment, old)| {
@@ -135,7 +135,7 @@ impl Recovery<'_> {
             return Ok(false);
         };
         let mut index = index.writer();
-        index.displace(hash, record.key, old, &self.keyspaces.backlog.bytes);
+        index.save_displaced_entry(hash, record.key, old, &self.keyspaces.backlog.bytes);
         index.change(EntryChange { hash, old: Some(old), new: Some(location) });
         self.displaced_bytes += DisplacedEntry::bytes(record.key);
         Ok(true)
@@ -144,9 +144,9 @@ impl Recovery<'_> {
     /// Verifies the index entries that were replaced without reading their records. Entries with
     /// unreadable records stay unverified, because the writes that replaced them may also have been
     /// acknowledged without reading them.
-    pub(in crate::recovery) fn verify_displaced(&mut self) -> Result<()> {
+    pub(in crate::recovery) fn verify_displaced_entries(&mut self) -> Result<()> {
         self.displaced_bytes = 0;
-        ignore_unreadable(blind::verify_all(&self.segments, &self.keyspaces))
+        ignore_unreadable(blind::verify_all_blind_writes(&self.segments, &self.keyspaces))
     }
 
     /// Reports corruption if a record belongs to a keyspace that the manifest does not list.
@@ -156,7 +156,7 @@ impl Recovery<'_> {
         offset: u64,
         keyspace: KeyspaceNumber,
     ) -> Result<()> {
-        if self.segments.keyspaces(|catalog| catalog.is_known_number(keyspace)) {
+        if self.segments.keyspaces(|catalog| catalog.is_known_keyspace(keyspace)) {
             return Ok(());
         }
         let detail =
@@ -169,14 +169,14 @@ impl Recovery<'_> {
     fn count_stale(&self, old: &IndexedRecord, kept: Option<ValuePointer>) {
         let guard = pin();
         let segment = self.segments.get(old.location, &guard).expect("it was just read");
-        if !kept.is_some_and(|kept| kept.is_at(segment.id, old.location.offset())) {
-            segment.add_stale(old.length);
+        if !kept.is_some_and(|kept| kept.points_to(segment.id, old.location.offset())) {
+            segment.add_stale_bytes(old.length);
         }
         if let Some(value) = old.value
             && old.value != kept
             && let Some(owner) = self.segments.by_id(value.segment)
         {
-            owner.add_stale(value.length);
+            owner.add_stale_bytes(value.length);
         }
     }
 

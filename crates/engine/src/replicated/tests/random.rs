@@ -21,7 +21,7 @@ use crate::compaction::tests::copy_segment_without_removing;
 use crate::disk::Disk;
 use crate::disk::sim::{CrashPlan, SimDisk};
 use crate::{
-    Durability, EntryId, EntryIndex, KvStore, NewEntry, Options, Payload, ResetWrites, ShardId,
+    Durability, EntryId, EntryIndex, KvStore, LogResetWrites, NewEntry, Options, Payload, ShardId,
     Term, UnixMillis, WriteBatch,
 };
 
@@ -160,7 +160,10 @@ impl Log {
 /// Opens a store with colliding hashes and no memory budget, so that writes skip reading the
 /// records that they replace.
 fn open_cold(disk: &SimDisk) -> KvStore {
-    let options = Options::tiny().memory_budget(0).durability(Durability::Os).colliding_hashes();
+    let options = Options::tiny_for_tests()
+        .memory_budget(0)
+        .durability(Durability::Os)
+        .with_colliding_hashes();
     KvStore::open_with("/store", options.disk(std::sync::Arc::new(disk.clone()))).unwrap()
 }
 
@@ -254,7 +257,7 @@ impl World {
             Step::Replace(shard) => self.replace(*shard),
             Step::Pass(millis) => {
                 self.now += millis;
-                self.disk.advance(Duration::from_millis(*millis));
+                self.disk.advance_clocks(Duration::from_millis(*millis));
             }
             Step::Checkpoint => self.store.checkpoint().unwrap(),
             Step::Compact => {
@@ -298,7 +301,7 @@ impl World {
         log.applied = count;
         let id = log.last_applied().unwrap();
         let replicated = self.store.create_replica(ShardId(shard)).unwrap();
-        replicated.save_committed(id).unwrap();
+        replicated.save_commit_index(id).unwrap();
         replicated.apply(id.index).unwrap();
     }
 
@@ -333,10 +336,14 @@ impl World {
         // Write one key atomically with the reset, as a replica does with its own metadata.
         let key = format!("{shard}:itself");
         let value = base.index.0.to_string();
-        let mut writes = ResetWrites::default();
+        let mut writes = LogResetWrites::default();
         writes.effects.set(&key, &value);
         log.values.insert(key, (value, None));
-        self.store.create_replica(ShardId(shard)).unwrap().reset_with(base, None, &writes).unwrap();
+        self.store
+            .create_replica(ShardId(shard))
+            .unwrap()
+            .reset_with_writes(base, None, &writes)
+            .unwrap();
         *log = Log { values: std::mem::take(&mut log.values), base: Some(base), ..Log::default() };
     }
 
@@ -348,7 +355,7 @@ impl World {
         if !change.batch.is_empty() {
             self.store.write_unsynced(&change.batch).unwrap();
         }
-        self.store.record_keys_cleared(ShardId(shard)).unwrap();
+        self.store.mark_leftover_keys_cleared(ShardId(shard)).unwrap();
         drop(self.store.create_replica(ShardId(shard)).unwrap());
     }
 
@@ -468,7 +475,7 @@ fn a_record_stays_while_a_restart_can_uncover_an_older_one_without_a_value() {
     // Exclude the segments with deadline records from compaction, as if they had too little stale
     // data.
     let segments = world.store.contents().segments.all();
-    segments.iter().filter(|it| it.has_deadlines()).for_each(|it| it.pause_compaction(None));
+    segments.iter().filter(|it| it.has_deadline_records()).for_each(|it| it.pause_compaction(None));
     world.take(&Step::Purge(0, 0));
     world.take(&Step::Compact);
     entry(set(20)).iter().for_each(|step| world.take(step));

@@ -8,7 +8,7 @@ use super::{End, OrderedView};
 use crate::error::Result;
 use crate::ids::Location;
 use crate::log::segment::MappedRecords;
-use crate::ordered::{EntryHead, KeySource, RecordContent, SeekPosition};
+use crate::ordered::{InlineKeyPrefix, KeySource, RecordContent, SeekPosition};
 use crate::store::Keyspace;
 
 /// How many records ahead to prefetch into the CPU cache.
@@ -19,11 +19,11 @@ const PREFETCH_DISTANCE: usize = 4;
 #[derive(Clone, Copy, Debug)]
 pub struct IndexedRecord {
     location: Location,
-    head: EntryHead,
+    head: InlineKeyPrefix,
 }
 
 impl IndexedRecord {
-    fn new((location, head): (Location, EntryHead)) -> IndexedRecord {
+    fn new((location, head): (Location, InlineKeyPrefix)) -> IndexedRecord {
         IndexedRecord { location, head }
     }
 
@@ -51,14 +51,14 @@ impl OrderedView<'_> {
     /// Returns the record with the greatest key less than or equal to `key`, and whether it is an
     /// exact match.
     #[inline]
-    pub fn floor(&self, key: &[u8]) -> Result<Option<(IndexedRecord, bool)>> {
-        let found = self.tree.floor(key, self.records)?;
+    pub fn floor_record(&self, key: &[u8]) -> Result<Option<(IndexedRecord, bool)>> {
+        let found = self.tree.floor_entry(key, self.records)?;
         Ok(found.map(|(found, is_equal)| (IndexedRecord::new(found), is_equal)))
     }
 
     /// Returns the total number of elements in the records whose keys are less than `key`.
-    pub fn elements_before(&self, key: &[u8]) -> Result<u64> {
-        self.tree.elements_before(key, self.records)
+    pub fn count_elements_before(&self, key: &[u8]) -> Result<u64> {
+        self.tree.count_elements_before(key, self.records)
     }
 
     /// Returns the record that contains the element with the given zero-based rank, and the
@@ -75,12 +75,12 @@ impl OrderedView<'_> {
     ) -> Result<impl Iterator<Item = Result<IndexedRecord>> + 'a> {
         let (first, limit) = if end == End::Start { (from, to) } else { (to, from) };
         let mut cursor = self.tree.seek(SeekPosition::Before(first), self.records)?;
-        let wanted = EntryHead::new(limit, RecordContent::Plain);
+        let wanted = InlineKeyPrefix::new(limit, RecordContent::Plain);
         Ok(std::iter::from_fn(move || {
             let next = if end == End::Start {
-                cursor.next_with_head()
+                cursor.next_with_key_prefix()
             } else {
-                cursor.previous_with_head()
+                cursor.previous_with_key_prefix()
             }?;
             let is_less = match next.1.compare(wanted) {
                 Some(order) => Ok(order.is_lt()),
@@ -97,7 +97,7 @@ impl OrderedView<'_> {
     /// Compares the key of a record with `key`.
     #[inline]
     pub fn compare(&self, record: &IndexedRecord, key: &[u8]) -> Result<Ordering> {
-        let known = record.head.compare(EntryHead::new(key, RecordContent::Plain));
+        let known = record.head.compare(InlineKeyPrefix::new(key, RecordContent::Plain));
         known.map_or_else(|| self.records.compare(record.location, key), Ok)
     }
 
@@ -130,23 +130,23 @@ impl OrderedView<'_> {
         &self,
         keyspace: &Keyspace,
         records: impl Iterator<Item = &'r IndexedRecord>,
-    ) -> Result<RecordsReader<'_>> {
+    ) -> Result<RecordBatchReader<'_>> {
         let places: Vec<Location> = records.map(|record| record.location).collect();
         self.contents.require(&keyspace.state, &places, self.records.guard)?;
         let mut mapped = MappedRecords::new(&self.contents.segments, self.records.guard);
         places.iter().take(PREFETCH_DISTANCE).for_each(|place| mapped.prefetch_block(*place));
-        Ok(RecordsReader { view: self, mapped, places: places.into_iter() })
+        Ok(RecordBatchReader { view: self, mapped, places: places.into_iter() })
     }
 }
 
 /// Reads records in the order in which they were passed to [`OrderedView::read_batch`].
-pub struct RecordsReader<'v> {
+pub struct RecordBatchReader<'v> {
     view: &'v OrderedView<'v>,
     mapped: MappedRecords<'v>,
     places: std::vec::IntoIter<Location>,
 }
 
-impl RecordsReader<'_> {
+impl RecordBatchReader<'_> {
     /// Calls `take` with the key and value of the next record, like
     /// [`OrderedView::with_key_and_value`].
     ///
@@ -165,8 +165,10 @@ impl RecordsReader<'_> {
         });
         taken.map_or_else(
             || {
-                self.view
-                    .with_key_and_value(&IndexedRecord::new((location, EntryHead::UNKNOWN)), take)
+                self.view.with_key_and_value(
+                    &IndexedRecord::new((location, InlineKeyPrefix::UNKNOWN)),
+                    take,
+                )
             },
             Ok,
         )

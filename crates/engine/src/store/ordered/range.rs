@@ -23,9 +23,9 @@ use crate::log::segment::{MappedRecords, PREFETCH_GROUP};
 use crate::ordered::{Cursor, SeekPosition, TreeView, Version};
 use crate::reclaim::{Guard, pin};
 use crate::record::Record;
-use crate::store::contents::retry_if_file_gone;
-use crate::store::iterate::{Keys, ValueMode};
-use crate::store::reader::EntryRef;
+use crate::store::contents::retry_if_file_missing;
+use crate::store::read::iterate::{Keys, ValueMode};
+use crate::store::read::reader::EntryRef;
 use crate::store::snapshot::Snapshot;
 use crate::store::{Entry, Keyspace};
 
@@ -199,7 +199,7 @@ impl Range {
     /// Refills the buffer at the given end of the range.
     fn load(&mut self, end: End) {
         let mut stretch = std::mem::take(&mut self.ready[end as usize]);
-        match retry_if_file_gone(|| self.read(end, &mut stretch)) {
+        match retry_if_file_missing(|| self.read(end, &mut stretch)) {
             Ok(left) => {
                 self.is_read = left.ranks.is_empty();
                 self.ranks = Some(left);

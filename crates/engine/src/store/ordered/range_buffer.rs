@@ -6,8 +6,8 @@ use std::ops::Range;
 use crate::error::Error;
 use crate::ids::{KeyspaceNumber, Sequence, UnixMillis, ValueTag};
 use crate::record::{PlainSetRecord, Record};
-use crate::store::iterate::ValueMode;
-use crate::store::reader::EntryRef;
+use crate::store::read::iterate::ValueMode;
+use crate::store::read::reader::EntryRef;
 
 /// Total size of keys and values, in bytes, at which the buffer is full.
 const MOST_BYTES: usize = 1 << 20;

@@ -9,7 +9,7 @@ use crate::log::keys::LogKeyReader;
 use crate::ordered::TreeView;
 use crate::record::Record;
 use crate::store::contents::StoreContents;
-use crate::store::reader::EntryRef;
+use crate::store::read::reader::EntryRef;
 
 /// A consistent view of one version of an ordered keyspace. Expired keys are counted until the
 /// store removes them.
@@ -67,9 +67,11 @@ mod tests {
         let read = keyspace.in_order(|view| {
             keyspace.remove("500")?;
             keyspace.set("0005", "")?;
-            assert!(view.floor(b"500")?.unwrap().1 && !view.floor(b"0005")?.unwrap().1);
-            assert_eq!(view.elements_before(b"501")?, 501);
-            assert_eq!(view.elements_before(b"0101")?, 11);
+            assert!(
+                view.floor_record(b"500")?.unwrap().1 && !view.floor_record(b"0005")?.unwrap().1
+            );
+            assert_eq!(view.count_elements_before(b"501")?, 501);
+            assert_eq!(view.count_elements_before(b"0101")?, 11);
 
             let key = view.entry_at(500, |entry| entry.key.to_vec())?;
             assert_eq!(key.as_deref(), Some(&b"500"[..]));
@@ -78,9 +80,12 @@ mod tests {
         assert_eq!(read.unwrap(), None);
         keyspace
             .in_order(|view| {
-                assert!(!view.floor(b"500")?.unwrap().1 && view.floor(b"0005")?.unwrap().1);
+                assert!(
+                    !view.floor_record(b"500")?.unwrap().1
+                        && view.floor_record(b"0005")?.unwrap().1
+                );
                 assert_eq!(
-                    (view.elements_before(b"500")?, view.elements_before(b"501")?),
+                    (view.count_elements_before(b"500")?, view.count_elements_before(b"501")?),
                     (501, 501)
                 );
                 assert_eq!(view.entry_at(1, |it| it.key.to_vec())?.as_deref(), Some(&b"0005"[..]));
@@ -93,7 +98,7 @@ mod tests {
     fn a_hashed_keyspace_has_no_order() {
         let store = KvStore::in_memory().unwrap();
         assert!(matches!(
-            store.in_order(|view| view.elements_before(b"a")),
+            store.in_order(|view| view.count_elements_before(b"a")),
             Err(Error::WrongKind { .. })
         ));
     }

@@ -20,8 +20,8 @@ use crate::log::read_ahead::ReadQueue;
 use crate::log::{Segments, sections};
 use crate::reclaim::pin;
 use crate::record::Record;
-use crate::store::contents::retry_if_file_gone;
-use crate::store::iterate::{CHUNK, MAX_CHUNKS, ValueMode};
+use crate::store::contents::retry_if_file_missing;
+use crate::store::read::iterate::{CHUNK, MAX_CHUNKS, ValueMode};
 use crate::store::{Entry, Keyspace};
 
 /// An iterator over the entries that a hashed keyspace had when a snapshot was taken.
@@ -123,7 +123,7 @@ impl HashedSnapshotIter {
         chunk.sort_unstable();
         if self.sections.is_some() {
             let segments = &self.snapshot.contents().segments;
-            skip_other_sections(segments, self.sections.as_slice(), &mut chunk);
+            retain_locations_in_sections(segments, self.sections.as_slice(), &mut chunk);
         }
         self.chunk = ReadQueue::new(chunk);
         let mut records = ReadQueue::in_log_order(records);
@@ -138,7 +138,7 @@ impl HashedSnapshotIter {
 
     /// Passes the record at `location` to `take`.
     fn read<R>(&self, location: Location, mut take: impl FnMut(&Record<'_>) -> R) -> Result<R> {
-        retry_if_file_gone(|| {
+        retry_if_file_missing(|| {
             let guard = pin();
             self.snapshot.check_still_valid()?;
             let segment = self.snapshot.contents().segment(location, &guard);
@@ -201,7 +201,7 @@ impl HashedSnapshotIter {
 
 /// Removes from the sorted `chunk` the locations that are known to be outside the `wanted`
 /// sections.
-pub(super) fn skip_other_sections(
+pub(super) fn retain_locations_in_sections(
     segments: &Segments,
     wanted: &[Range<u16>],
     chunk: &mut Vec<Location>,

@@ -23,7 +23,7 @@ impl Snapshot {
         failed.extend(self.verify_displaced(former).err());
         match (&former.version, &former.state.index) {
             (IndexSnapshot::Ordered(kept), KeyIndex::Ordered(tree)) => {
-                locations.extend(tree.view_retained(kept, &pin()).cursor(0));
+                locations.extend(tree.view_retained_version(kept, &pin()).cursor(0));
             }
             (IndexSnapshot::Hashed(start), KeyIndex::Hashed(index)) => {
                 for table in index.tables() {

@@ -25,8 +25,6 @@ use std::fmt;
 use std::sync::Arc;
 
 pub use self::entries::HashedSnapshotIter;
-#[cfg(feature = "server")]
-use super::reader::EntryRef;
 use super::{Entry, Keyspace, Open};
 use crate::error::{Error, Result};
 use crate::ids::{KeyspaceNumber, Location, Sequence, UnixMillis};
@@ -40,8 +38,10 @@ use crate::options::Maintenance;
 use crate::ordered::RetainedVersion;
 use crate::reclaim::{Guard, pin};
 use crate::record::Record;
-use crate::store::contents::{StoreContents, retry_if_file_gone};
-use crate::store::iterate::Iter;
+use crate::store::contents::{StoreContents, retry_if_file_missing};
+use crate::store::read::iterate::Iter;
+#[cfg(feature = "server")]
+use crate::store::read::reader::EntryRef;
 
 /// A read-only transaction: a consistent point-in-time view of all keyspaces in a store.
 ///
@@ -134,7 +134,7 @@ impl Snapshot {
         let former = |(state, lock): &(&Arc<KeyspaceState>, IndexLock<'_>)| KeyspaceSnapshot {
             state: Arc::clone(state),
             len: state.index.len(),
-            restored: state.index.exact_len().is_none().then(|| state.index.restored_count()),
+            restored: state.index.exact_len().is_none().then(|| state.index.restored_entry_count()),
             version: match (lock, &state.index) {
                 (_, KeyIndex::Ordered(tree)) => IndexSnapshot::Ordered(tree.keep()),
                 (IndexLock::Hashed(index), _) => {
@@ -164,8 +164,8 @@ impl Drop for SnapshotState {
         }
         // Cleanup can be slow, so leave it to the maintenance thread if there is one.
         if self.open.core.options.maintenance != Maintenance::Background {
-            contents.segments.delete_unneeded();
-            contents.keyspaces.free_history();
+            contents.segments.delete_retired_segment_files();
+            contents.keyspaces.prune_history();
         }
     }
 }
@@ -201,7 +201,7 @@ impl Snapshot {
         // Add the keys whose index entries have been restored after a hash collision. Writes do not
         // displace entries while a snapshot exists, so all of these keys existed when this snapshot
         // was taken.
-        let restored = former.state.index.restored_count() - before;
+        let restored = former.state.index.restored_entry_count() - before;
         self.check_still_valid().map(|()| former.len + restored)
     }
 
@@ -251,7 +251,7 @@ impl Snapshot {
 
     /// Returns whether the snapshot has been invalidated for exceeding its limits, so that its
     /// reads fail.
-    pub fn has_ended(&self) -> bool {
+    pub fn is_invalidated(&self) -> bool {
         matches!(self.check_still_valid(), Err(Error::SnapshotEnded))
     }
 }
@@ -274,7 +274,7 @@ impl Snapshot {
         expires_at.is_some_and(|at| clock.has_passed(at, self.0.now))
     }
 
-    pub(super) fn check_store(&self, keyspace: &Keyspace) -> Result<()> {
+    pub(super) fn check_same_store(&self, keyspace: &Keyspace) -> Result<()> {
         let is_same = Arc::ptr_eq(&self.0.open, &keyspace.open);
         if is_same { Ok(()) } else { Err(Error::OtherStore) }
     }
@@ -291,7 +291,7 @@ impl Snapshot {
 
     /// Returns the snapshot's state for `keyspace`, or `None` if the keyspace did not exist yet.
     fn find(&self, keyspace: &Keyspace) -> Result<Option<&KeyspaceSnapshot>> {
-        self.check_store(keyspace)?;
+        self.check_same_store(keyspace)?;
         // Compare identities too, because the keyspace number may have been reused since the
         // snapshot.
         let is_it = |former: &&KeyspaceSnapshot| Arc::ptr_eq(&former.state, &keyspace.state);
@@ -313,7 +313,7 @@ impl Snapshot {
     /// Reads the entry at `location`, whose write was in flight when the snapshot was taken.
     /// Returns `None` if it had expired.
     pub(super) fn entry_at(&self, location: Location) -> Result<Option<Entry>> {
-        retry_if_file_gone(|| {
+        retry_if_file_missing(|| {
             let guard = pin();
             self.check_still_valid()?;
             let read = self.read_at(location, &guard, &mut |record| self.contents().entry(record));
@@ -330,7 +330,7 @@ impl Snapshot {
             (IndexSnapshot::Ordered(kept), KeyIndex::Ordered(tree)) => {
                 let guard = pin();
                 let keys = LogKeyReader { segments: &self.contents().segments, guard: &guard };
-                let then = tree.view_retained(kept, &guard);
+                let then = tree.view_retained_version(kept, &guard);
                 let now = tree.view(&guard);
                 then.equals_in_range(&now, range.bounds(), &keys)
             }
@@ -359,7 +359,7 @@ impl Snapshot {
         key: &[u8],
         take: &mut impl FnMut(&Record<'_>) -> R,
     ) -> Result<Option<R>> {
-        retry_if_file_gone(|| {
+        retry_if_file_missing(|| {
             let guard = pin();
             self.check_still_valid()?;
             let read = self.locate(former, key, &guard).and_then(|location| match location {
@@ -387,7 +387,7 @@ impl Snapshot {
         let is_of_key = |location| Ok(contents.match_key(location, key, guard)?.is_some());
         match (&former.version, &former.state.index) {
             (IndexSnapshot::Ordered(kept), KeyIndex::Ordered(tree)) => {
-                find_in_ordered_index(&tree.view_retained(kept, guard), key, is_of_key)
+                find_in_ordered_index(&tree.view_retained_version(kept, guard), key, is_of_key)
             }
             (IndexSnapshot::Hashed(start), KeyIndex::Hashed(index)) => {
                 locate_hashed(contents, index, *start, key, guard, is_of_key)

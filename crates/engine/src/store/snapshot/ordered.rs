@@ -10,10 +10,10 @@ use crate::keyspaces::key_index::KeyIndex;
 use crate::log::keys::LogKeyReader;
 use crate::ordered::TreeView;
 use crate::reclaim::{Guard, pin};
-use crate::store::contents::retry_if_file_gone;
+use crate::store::contents::retry_if_file_missing;
 #[cfg(feature = "server")]
 use crate::store::ordered::OrderedView;
-use crate::store::ordered::{End, KeyRange, Range, key_of_rank};
+use crate::store::ordered::{End, KeyRange, Range, key_at_rank};
 use crate::store::{Entry, Keyspace};
 
 /// Operations that depend on key order. They return [`Error::WrongKind`](crate::Error::WrongKind)
@@ -41,7 +41,7 @@ impl Snapshot {
     /// entry if that one had expired.
     pub fn nth(&self, keyspace: &Keyspace, rank: u64) -> Result<Option<Entry>> {
         let find = |tree: TreeView<'_>, keys: &LogKeyReader<'_>| {
-            key_of_rank(self.contents(), &tree, rank, keys.guard)
+            key_at_rank(self.contents(), &tree, rank, keys.guard)
         };
         let key = self.search(keyspace, find)?.flatten();
         key.map_or(Ok(None), |key| self.range(keyspace, key..).entry_at_end(End::Start))
@@ -69,7 +69,7 @@ impl Snapshot {
         mut search: impl for<'g> FnMut(TreeView<'g>, &'g LogKeyReader<'g>) -> Result<T>,
     ) -> Result<Option<T>> {
         keyspace.tree()?;
-        retry_if_file_gone(|| {
+        retry_if_file_missing(|| {
             let guard = pin();
             let keys = LogKeyReader { segments: &self.contents().segments, guard: &guard };
             let found = self.view(keyspace, &guard)?.map(|tree| search(tree, &keys));
@@ -88,7 +88,7 @@ impl Snapshot {
         self.check_still_valid()?;
         Ok(self.find(keyspace)?.and_then(|former| match (&former.version, &former.state.index) {
             (IndexSnapshot::Ordered(kept), KeyIndex::Ordered(tree)) => {
-                Some(tree.view_retained(kept, guard))
+                Some(tree.view_retained_version(kept, guard))
             }
             _ => None,
         }))

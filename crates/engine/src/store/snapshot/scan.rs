@@ -3,7 +3,7 @@
 
 use std::ops::Range;
 
-use super::entries::skip_other_sections;
+use super::entries::retain_locations_in_sections;
 use super::{IndexSnapshot, KeyspaceSnapshot, Snapshot};
 use crate::error::Result;
 use crate::ids::Location;
@@ -12,11 +12,11 @@ use crate::log::keys::LogKeyReader;
 use crate::log::read_ahead::ReadQueue;
 use crate::reclaim::pin;
 use crate::record::Record;
-use crate::store::contents::retry_if_file_gone;
-use crate::store::corrupt_keys::{CandidateKeyFilter, borrow_bounds};
-use crate::store::iterate::{CHUNK, MAX_CHUNKS};
-use crate::store::reader::EntryRef;
-use crate::store::shard_scan::ScanStatus;
+use crate::store::contents::retry_if_file_missing;
+use crate::store::integrity::corrupt_keys::{CandidateKeyFilter, borrow_bounds};
+use crate::store::read::iterate::{CHUNK, MAX_CHUNKS};
+use crate::store::read::reader::EntryRef;
+use crate::store::read::shard_scan::ScanStatus;
 
 /// The minimum number of bytes charged to a step's budget for each record, because even a short one
 /// may require reading a page from disk.
@@ -47,7 +47,7 @@ impl Snapshot {
     }
 
     /// Starts a scan of the records whose keys may match `clues`.
-    pub fn scan_for(&self, clues: &CandidateKeyFilter) -> SnapshotScan {
+    pub fn scan_candidate_keys(&self, clues: &CandidateKeyFilter) -> SnapshotScan {
         let mut left = Vec::new();
         for (keyspace, former) in self.0.keyspaces.iter().enumerate() {
             // The range lookup can fail if this store has corrupt records too. In that case, scan
@@ -81,7 +81,7 @@ impl Snapshot {
         let guard = pin();
         self.check_still_valid().ok()?;
         let keys = LogKeyReader { segments: &self.contents().segments, guard: &guard };
-        let view = tree.view_retained(kept, &guard);
+        let view = tree.view_retained_version(kept, &guard);
         let ranges = clues.ranges.get(&number).into_iter().flatten();
         ranges.map(|bounds| view.rank_range(borrow_bounds(bounds), &keys).ok()).collect()
     }
@@ -101,7 +101,7 @@ impl Snapshot {
             (IndexSnapshot::Ordered(kept), KeyIndex::Ordered(tree)) => {
                 let guard = pin();
                 self.check_still_valid()?;
-                let view = tree.view_retained(kept, &guard);
+                let view = tree.view_retained_version(kept, &guard);
                 left.end = left.end.min(view.len());
                 let count = left.end.saturating_sub(left.start).min(size as u64);
                 chunk.extend(view.cursor(left.start).take(count as usize));
@@ -156,7 +156,7 @@ impl SnapshotScan {
                 bytes = bytes.saturating_sub(self.load(keyspace, left)?);
                 continue;
             };
-            let read = retry_if_file_gone(|| {
+            let read = retry_if_file_missing(|| {
                 let guard = pin();
                 snapshot.check_still_valid()?;
                 let read = snapshot.read_at(location, &guard, &mut take);
@@ -182,7 +182,7 @@ impl SnapshotScan {
         }
         chunk.sort_unstable();
         if let Some(sections) = &self.sections {
-            skip_other_sections(&self.snapshot.contents().segments, sections, &mut chunk);
+            retain_locations_in_sections(&self.snapshot.contents().segments, sections, &mut chunk);
         }
         self.chunk = ReadQueue::new(chunk);
         self.snapshot.check_still_valid().map(|()| bytes)

@@ -8,13 +8,13 @@ use super::scan::TransactionScan;
 use super::{ReadMode, Transaction, empty_if_dropped};
 use crate::error::{Error, Result};
 use crate::ids::ValueTag;
-use crate::log::append::batch_claim;
-use crate::log::{Appender, Effect, Operation};
+use crate::log::append::space_claim_for_batch;
+use crate::log::{Appender, Operation, WriteEffect};
 use crate::reclaim::pin;
-use crate::store::contents::retry_if_file_gone;
+use crate::store::contents::retry_if_file_missing;
 use crate::store::core::StoreCore;
-use crate::store::newest::LatestState;
-use crate::store::turns::ExclusiveTurn;
+use crate::store::transaction::turns::ExclusiveWriteGuard;
+use crate::store::write::newest::LatestState;
 
 /// A fingerprint of the log that changes whenever a key is written or removed, but not when a key
 /// expires or is moved by compaction.
@@ -40,9 +40,9 @@ fn operations<'a>(core: &StoreCore, overlays: &'a Overlays<'_>) -> Vec<Operation
             let effect = match write {
                 OverlayWrite::Set { value, expires_at } => {
                     let expires_at = expires_at.map(|at| clock.to_expiry_time(at));
-                    Effect::Set { value, tag: ValueTag::PLAIN, expires_at }
+                    WriteEffect::Set { value, tag: ValueTag::PLAIN, expires_at }
                 }
-                OverlayWrite::Remove => Effect::Remove,
+                OverlayWrite::Remove => WriteEffect::Remove,
                 OverlayWrite::InFlight(_) => continue,
             };
             operations.push(Operation { keyspace: overlay.keyspace.number(), key, effect });
@@ -60,7 +60,7 @@ impl Transaction {
     pub(super) fn commit(
         &self,
         core: &StoreCore,
-        turn: &mut Option<ExclusiveTurn<'_>>,
+        turn: &mut Option<ExclusiveWriteGuard<'_>>,
         disk_full: &mut Option<Error>,
     ) -> Result<Option<ReadMode>> {
         // The closure's error may have been caused by the snapshot being invalidated.
@@ -99,12 +99,13 @@ impl Transaction {
             }
             outcome
         };
-        let outcome = core.compactor.retry_if_disk_full(|| batch_claim(&operations), attempt);
+        let outcome =
+            core.compactor.retry_if_disk_full(|| space_claim_for_batch(&operations), attempt);
         *disk_full = refusal.take();
         if matches!(outcome, Ok(None)) {
             // Apply backpressure after committing, because waiting beforehand would cause more
             // conflicts.
-            core.compactor.await_credit(|| batch_claim(&operations));
+            core.compactor.wait_for_write_credit(|| space_claim_for_batch(&operations));
         }
         outcome
     }
@@ -114,11 +115,11 @@ impl Transaction {
         core: &StoreCore,
         overlays: &Overlays<'_>,
         operations: &[Operation<'_>],
-        turn: &mut Option<ExclusiveTurn<'_>>,
+        turn: &mut Option<ExclusiveWriteGuard<'_>>,
     ) -> Result<Option<ReadMode>> {
         core.writer.check_operations(operations)?;
         let guard = pin();
-        let seen = core.writer.look_up(&guard, operations)?;
+        let seen = core.writer.look_up_previous_records(&guard, operations)?;
         let appender = core.log_end.lock();
         // The store may have been closed while this thread waited.
         core.contents.check_open()?;
@@ -148,7 +149,7 @@ impl Transaction {
             return Ok(Some(self.source));
         }
         if may_be_lost {
-            core.committer.await_earlier_commits(appender)?;
+            core.committer.wait_for_earlier_commits(appender)?;
         }
         Ok(None)
     }
@@ -181,8 +182,8 @@ impl Transaction {
             }
             Ok(true)
         };
-        let is_valid = retry_if_file_gone(check)?;
-        Ok((is_valid, newest.observed_in_flight_write()))
+        let is_valid = retry_if_file_missing(check)?;
+        Ok((is_valid, newest.has_observed_in_flight_write()))
     }
 
     fn are_scans_unchanged(&self, overlay: &Overlay, appender: &Appender) -> Result<bool> {

@@ -6,8 +6,8 @@ use super::gaps::single_key_range;
 use super::overlay::{Overlay, OverlayWrite, SharedOverlay};
 use crate::error::Result;
 use crate::keyspaces::catalog::KeyspaceKind;
-use crate::store::iterate::Iter;
 use crate::store::ordered::{End, Range};
+use crate::store::read::iterate::Iter;
 use crate::store::{Entry, Snapshot};
 
 type Pair = (Vec<u8>, Vec<u8>);
@@ -68,7 +68,7 @@ impl<I> TransactionEntries<I> {
         };
         merge.has_failed |= next.is_err();
         if kind == KeyspaceKind::Hashed || !matches!(next, Ok(Some(_))) {
-            overlay.scans[merge.scan].depend_on_whole_range();
+            overlay.scans[merge.scan].add_full_range_to_read_set();
         }
         next.transpose()
     }
@@ -107,7 +107,7 @@ impl<I> Merge<I> {
             if let Some(pair) = self.resolve(overlay, &key, stored)? {
                 break Some(pair);
             }
-            from_scan = from_scan.max(overlay.first_scan_seeing_write(&key));
+            from_scan = from_scan.max(overlay.first_scan_after_write(&key));
             self.skip_gap(overlay, end, &key);
             let key = single_key_range(&key);
             removed = Some(match removed {

@@ -15,22 +15,22 @@ pub(super) fn single_key_range(key: &[u8]) -> Range<Vec<u8>> {
 }
 
 impl EmptyKeyRanges {
-    pub fn containing(&self, key: &[u8]) -> Option<Range<Vec<u8>>> {
+    pub fn range_containing(&self, key: &[u8]) -> Option<Range<Vec<u8>>> {
         let (start, end) = self.0.range::<[u8], _>((Unbounded, Included(key))).next_back()?;
         (key < end.as_slice()).then(|| start.clone()..end.clone())
     }
 
     /// Adds a range, merging it with any ranges that it overlaps.
     pub fn add(&mut self, gap: Range<Vec<u8>>) {
-        let start = self.containing(&gap.start).map_or(gap.start, |other| other.start);
-        let gap = start..self.containing(&gap.end).map_or(gap.end, |other| other.end);
+        let start = self.range_containing(&gap.start).map_or(gap.start, |other| other.start);
+        let gap = start..self.range_containing(&gap.end).map_or(gap.end, |other| other.end);
         self.0.extract_if(&gap.start..&gap.end, |_, _| true).for_each(drop);
         self.0.insert(gap.start, gap.end);
     }
 
     /// Splits the range that contains `key`, if any, because the key has been given a value again.
-    pub fn split(&mut self, key: &[u8]) {
-        let Some(gap) = self.containing(key) else { return };
+    pub fn split_at_key(&mut self, key: &[u8]) {
+        let Some(gap) = self.range_containing(key) else { return };
         self.0.remove(&gap.start);
         let key = single_key_range(key);
         let parts = [(gap.start, key.start), (key.end, gap.end)];

@@ -28,6 +28,7 @@ mod gaps;
 mod overlay;
 mod retry;
 mod scan;
+pub(super) mod turns;
 
 use std::collections::{BTreeMap, HashMap};
 use std::convert::identity;
@@ -41,10 +42,10 @@ use crate::ids::{KeyspaceNumber, Sequence, UnixMillis};
 use crate::keyspaces::removed_ranges::KeySpan;
 use crate::log::in_flight::{InFlightWrite, InFlightWrites};
 use crate::record::Record;
-use crate::store::iterate::Iter;
 use crate::store::ordered::{KeyRange, OwnedKeyRange, Range};
+use crate::store::read::iterate::Iter;
 use crate::store::snapshot::Snapshot;
-use crate::store::turns::ExclusiveTurn;
+use crate::store::transaction::turns::ExclusiveWriteGuard;
 use crate::store::{Entry, Keyspace, KvStore};
 
 /// Maximum number of in-flight writes that a transaction copies while holding the appender lock.
@@ -118,7 +119,7 @@ fn empty_if_dropped<T>(found: Result<Option<T>>) -> Result<Option<T>> {
 impl Transaction {
     /// Returns the value of `key` as seen by this transaction, or `None` if the key does not exist.
     pub fn get(&mut self, keyspace: &Keyspace, key: impl AsRef<[u8]>) -> Result<Option<Vec<u8>>> {
-        self.snapshot.check_store(keyspace)?;
+        self.snapshot.check_same_store(keyspace)?;
         let number = keyspace.number();
         let key = key.as_ref();
         if let Some(overlay) = self.overlays.get(&number) {
@@ -245,7 +246,7 @@ impl Transaction {
     fn begin(
         store: &KvStore,
         source: ReadMode,
-        turn: Option<&ExclusiveTurn<'_>>,
+        turn: Option<&ExclusiveWriteGuard<'_>>,
     ) -> Result<Transaction> {
         let segments = &store.contents().segments;
         let first_unapplied = segments.applied_sequence();
@@ -296,7 +297,7 @@ impl Transaction {
     }
 
     fn write(&mut self, keyspace: &Keyspace, key: &[u8], write: OverlayWrite) -> Result<()> {
-        self.snapshot.check_store(keyspace)?;
+        self.snapshot.check_same_store(keyspace)?;
         self.overlay(keyspace).lock().write(key, write);
         Ok(())
     }
@@ -312,7 +313,7 @@ impl Transaction {
         let in_flight = core.log_end.lock().in_flight.get(number, key);
         let copy = |record: &Record<'_>| (record.sequence, record.value.to_vec());
         let found = match in_flight {
-            Some(_) => empty_if_dropped(core.writer.read_newest(number, key, copy))?,
+            Some(_) => empty_if_dropped(core.writer.read_newest_record(number, key, copy))?,
             // No write to the key is in flight, so the index includes all of its writes up to
             // `last`.
             None => core.contents.read(&keyspace.state, key, copy)?,
@@ -376,7 +377,7 @@ impl Transaction {
         stored: I,
         convert: fn(Range) -> I,
     ) -> Result<TransactionEntries<I>> {
-        self.snapshot.check_store(keyspace)?;
+        self.snapshot.check_same_store(keyspace)?;
         if self.source == ReadMode::Newest {
             self.switch_to_snapshot()?;
         }

@@ -82,7 +82,7 @@ fn seen_by(versions: &[Version], scan: usize) -> Option<&OverlayWrite> {
 impl Overlay {
     pub fn write(&mut self, key: &[u8], write: OverlayWrite) {
         if !matches!(write, OverlayWrite::Remove) {
-            self.gaps.split(key);
+            self.gaps.split_at_key(key);
         }
         let versions = self.writes.entry(key.to_vec()).or_insert_with(|| Vec::with_capacity(1));
         let last_open = self.open_scans.last().copied();
@@ -114,14 +114,14 @@ impl Overlay {
     }
 
     /// Returns the number of the first scan that can see the most recent write to `key`.
-    pub fn first_scan_seeing_write(&self, key: &[u8]) -> usize {
+    pub fn first_scan_after_write(&self, key: &[u8]) -> usize {
         self.writes.get(key).and_then(|versions| versions.last()).map_or(0, |last| last.from_scan)
     }
 
     /// Returns the fully removed range that contains `key`, unless some of the recorded removals
     /// are too recent for the scan to see.
     pub fn empty_range_containing(&self, scan: usize, key: &[u8]) -> Option<Range<Vec<u8>>> {
-        self.gaps.containing(key).filter(|_| scan >= self.gaps_from)
+        self.gaps.range_containing(key).filter(|_| scan >= self.gaps_from)
     }
 
     /// Records a range that is empty for `from_scan` and all later scans.

@@ -5,13 +5,13 @@
 //! |---|---|---|
 //! | 1, 2 | usually the newest state, aborting at the first newer write | continue |
 //! | 3 | a snapshot, so that it runs to completion and can be timed | continue |
-//! | later | a snapshot | wait until the transaction's [turn](crate::store::turns) ends |
+//! | later | a snapshot | wait until the transaction's [turn](crate::store::transaction::turns) ends |
 
 use super::commit::LogFingerprint;
 use super::{ReadMode, Transaction};
 use crate::error::{Error, Result};
 use crate::store::KvStore;
-use crate::store::turns::Contender;
+use crate::store::transaction::turns::ExclusiveAccessRetry;
 
 const OPTIMISTIC_ATTEMPTS: u32 = 3;
 /// Maximum number of attempts. It is reached only through conflicts with writes that ignore
@@ -28,7 +28,7 @@ struct RetryState<'a> {
     count: u32,
     source: ReadMode,
     ended_snapshots: u32,
-    contender: Contender<'a>,
+    contender: ExclusiveAccessRetry<'a>,
     /// The state of the log when the previous attempt began, if that attempt had exclusive write
     /// access.
     log_state: Option<LogFingerprint>,
@@ -40,7 +40,7 @@ pub fn run<T, E: From<Error>>(
     mut run: impl FnMut(&mut Transaction) -> std::result::Result<T, E>,
 ) -> std::result::Result<T, E> {
     let turns = &store.core().writer.turns;
-    turns.check_outside_transaction()?;
+    turns.check_not_in_transaction()?;
     let mut runs = RetryState::new(store);
     loop {
         let mut transaction = runs.begin()?;
@@ -59,7 +59,10 @@ impl RetryState<'_> {
             count: 0,
             source: ReadMode::Newest,
             ended_snapshots: 0,
-            contender: Contender::new(&store.core().writer.turns, &*store.core().options.disk),
+            contender: ExclusiveAccessRetry::new(
+                &store.core().writer.turns,
+                &*store.core().options.disk,
+            ),
             log_state: None,
         }
     }
@@ -74,7 +77,7 @@ impl RetryState<'_> {
             // now would probably be wasted.
             2..=OPTIMISTIC_ATTEMPTS => core.writer.turns.wait_for_admission()?,
             MAX_ATTEMPTS.. => return Err(Error::Conflict),
-            _ => self.contender.ensure_turn()?,
+            _ => self.contender.ensure_exclusive_access()?,
         }
         if self.count >= OPTIMISTIC_ATTEMPTS {
             self.source = ReadMode::Snapshot;
@@ -97,7 +100,7 @@ impl RetryState<'_> {
                 drop(transaction);
                 // Free the old snapshot's history now, or the next write would exceed the memory
                 // limit and invalidate the new snapshot too.
-                self.store.contents().keyspaces.free_history();
+                self.store.contents().keyspaces.prune_history();
             }
             Err(Error::SnapshotEnded) => return Err(disk_full.unwrap_or(Error::SnapshotEnded)),
             Err(error) => return Err(error),

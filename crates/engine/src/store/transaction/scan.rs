@@ -36,7 +36,7 @@ impl TransactionScan {
         }
     }
 
-    pub fn depend_on_whole_range(&mut self) {
+    pub fn add_full_range_to_read_set(&mut self) {
         self.depends_on_all = true;
     }
 

@@ -4,7 +4,7 @@ use crate::error::{Error, Result};
 use crate::keyspaces::types::KeyspaceTypes;
 use crate::options::StoreAccess;
 use crate::store::Keyspace;
-use crate::store::keyspace_change::KeyspaceChange;
+use crate::store::keyspace::keyspace_change::KeyspaceChange;
 
 /// Managing the key and value types recorded for a [`TypedKeyspace`](crate::TypedKeyspace). Methods
 /// that take raw bytes ignore these types.
@@ -26,7 +26,7 @@ impl Keyspace {
     /// [`clear`](Keyspace::clear).
     pub fn require_types(&self, expected: KeyspaceTypes) -> Result<()> {
         if self.types().is_none() && self.core().options.access == StoreAccess::ReadWrite {
-            let change = KeyspaceChange::begin_additive(self.core())?;
+            let change = KeyspaceChange::begin_additive_change(self.core())?;
             // Check again under the lock, because another thread may have just recorded types.
             if self.types().is_none() {
                 return change.set_types(self.number(), Some(expected));
@@ -48,6 +48,6 @@ impl Keyspace {
     /// # Errors
     /// Returns the same errors as [`clear`](Keyspace::clear).
     pub fn forget_types(&self) -> Result<()> {
-        KeyspaceChange::begin_additive(self.core())?.set_types(self.number(), None)
+        KeyspaceChange::begin_additive_change(self.core())?.set_types(self.number(), None)
     }
 }

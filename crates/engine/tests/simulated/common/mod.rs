@@ -39,13 +39,17 @@ pub fn store_folder() -> PathBuf {
 /// `ARYAVARTH_COMPRESSION=always`, compaction also compresses values.
 pub fn tiny_options() -> Options {
     let is_on = std::env::var_os("ARYAVARTH_COMPRESSION").is_some_and(|value| value == "always");
-    Options::tiny().compression(if is_on { Compression::Always } else { Compression::Auto })
+    Options::tiny_for_tests().compression(if is_on {
+        Compression::Always
+    } else {
+        Compression::Auto
+    })
 }
 
 /// Returns the store options that all simulated tests use.
 pub fn options(disk: &SimDisk, durability: Durability) -> Options {
     let options = tiny_options().durability(durability).disk(Arc::new(disk.clone()));
-    if IS_COLD.get() { options.memory_budget(0).colliding_hashes() } else { options }
+    if IS_COLD.get() { options.memory_budget(0).with_colliding_hashes() } else { options }
 }
 
 thread_local! {

@@ -35,7 +35,7 @@ impl std::fmt::Debug for Contents {
 
 impl Contents {
     /// Returns the entries that have not expired at `now`.
-    pub fn unexpired_at(&self, now: UnixMillis) -> Contents {
+    pub fn unexpired_entries(&self, now: UnixMillis) -> Contents {
         let lasts = |value: &Value| value.expires_at.is_none_or(|at| at > now);
         let entries = self.0.iter().filter(|(_, value)| lasts(value));
         Contents(entries.map(|(key, value)| (key.clone(), value.clone())).collect())
@@ -134,7 +134,7 @@ impl WorkloadStep {
 
     /// Returns whether this step, once it succeeds, makes all earlier writes durable regardless of
     /// the durability setting.
-    pub fn syncs(&self) -> bool {
+    pub fn is_durability_barrier(&self) -> bool {
         matches!(
             self,
             WorkloadStep::Sync
@@ -148,17 +148,17 @@ impl WorkloadStep {
 
 /// A workload together with the expected contents after each of its steps.
 #[derive(Clone, Debug)]
-pub struct History {
+pub struct WorkloadHistory {
     /// The workload's operations, in order.
     pub steps: Vec<WorkloadStep>,
     /// The expected contents after each number of steps. Index 0 holds the initial contents.
     pub after: Vec<Contents>,
 }
 
-impl History {
+impl WorkloadHistory {
     /// Computes the expected results of running `steps`, starting at time `now`, on a store that
     /// contains `start`.
-    pub fn new(start: Contents, steps: Vec<WorkloadStep>, mut now: UnixMillis) -> History {
+    pub fn new(start: Contents, steps: Vec<WorkloadStep>, mut now: UnixMillis) -> WorkloadHistory {
         let mut contents = start;
         let mut after = vec![contents.clone()];
         for step in &steps {
@@ -168,7 +168,7 @@ impl History {
             }
             after.push(contents.clone());
         }
-        History { steps, after }
+        WorkloadHistory { steps, after }
     }
 
     /// Returns every key that exists at some point in the workload, in sorted order.

@@ -67,7 +67,7 @@ pub enum CheckDepth {
 ///
 /// # Panics
 /// Panics if any invariant is violated.
-pub fn recover(
+pub fn recover_and_verify(
     image: &SimDisk,
     durability: Durability,
     keys: &[Bytes],

@@ -8,7 +8,7 @@ use aryavarth::disk::Disk;
 use aryavarth::disk::sim::SimDisk;
 use aryavarth::{Durability, Expected, Options, Result, SetOptions, WriteBatch};
 
-use super::model::{History, WorkloadStep};
+use super::model::{WorkloadHistory, WorkloadStep};
 use super::{IS_COLD, KvStore, STORE, options};
 
 /// How far a workload got before it finished or crashed.
@@ -26,13 +26,13 @@ pub struct WorkloadProgress {
 
 impl WorkloadProgress {
     /// Returns the minimum and maximum number of workload steps that may survive a power failure.
-    pub fn steps_surviving_power_loss(&self) -> std::ops::RangeInclusive<usize> {
+    pub fn step_range_after_power_loss(&self) -> std::ops::RangeInclusive<usize> {
         self.durable..=self.acknowledged + usize::from(self.in_flight)
     }
 
     /// Returns the minimum and maximum number of workload steps that may survive if the process is
     /// killed.
-    pub fn steps_surviving_kill(&self) -> std::ops::RangeInclusive<usize> {
+    pub fn step_range_after_kill(&self) -> std::ops::RangeInclusive<usize> {
         self.acknowledged..=self.acknowledged + usize::from(self.in_flight)
     }
 }
@@ -42,8 +42,8 @@ impl WorkloadProgress {
 ///
 /// # Panics
 /// Panics if a step fails without a crash, or if its result differs from the model's.
-pub fn run(
-    history: &History,
+pub fn run_workload(
+    history: &WorkloadHistory,
     disk: &SimDisk,
     durability: Durability,
 ) -> (WorkloadProgress, Option<KvStore>) {
@@ -77,7 +77,7 @@ pub fn run(
             }
         } else {
             let what = format_args!("step {index}, {step:?}");
-            match unless_crashed(disk, what, perform(&store, disk, step)) {
+            match unless_crashed(disk, what, execute_step(&store, disk, step)) {
                 Some(wrote) => assert_eq!(wrote, writes, "{what}: decided otherwise"),
                 None => return (progress, Some(store)),
             }
@@ -102,7 +102,7 @@ pub fn run(
         if segments.is_some_and(|before| store.stats().segments > before) {
             progress.durable = progress.durable.max(index);
         }
-        if step.syncs() || interval_ended {
+        if step.is_durability_barrier() || interval_ended {
             progress.durable = index + 1;
         }
         if let WorkloadStep::Backup(directory) = step {
@@ -116,7 +116,7 @@ pub fn run(
 ///
 /// # Errors
 /// Returns any error from the store.
-pub fn perform(store: &KvStore, disk: &SimDisk, step: &WorkloadStep) -> Result<bool> {
+pub fn execute_step(store: &KvStore, disk: &SimDisk, step: &WorkloadStep) -> Result<bool> {
     let with = |key, value, options: SetOptions<'_>| {
         store.set_with(key, value, options).map(|outcome| outcome.is_written())
     };
@@ -148,7 +148,7 @@ pub fn perform(store: &KvStore, disk: &SimDisk, step: &WorkloadStep) -> Result<b
             store.write(&batch).map(|_| true)
         }
         WorkloadStep::Advance(by) => {
-            disk.advance(*by);
+            disk.advance_clocks(*by);
             Ok(false)
         }
         WorkloadStep::Sync => store.sync().map(|()| false),

@@ -61,7 +61,7 @@ fn a_flipped_bit_in_a_closed_store() {
 #[test]
 fn corruption_of_a_killed_store() {
     let subject = CorruptionFixture::new(StopMode::Killed);
-    let (last, start) = subject.last_commit();
+    let (last, start) = subject.last_commit_location();
     let mut unproven = 0_u64;
     let mut taken_back = 0_u64;
     for (path, length) in subject.segments() {
@@ -197,7 +197,7 @@ fn a_checkpoint_that_is_gone_costs_nothing_but_time() {
 fn zeroed_blocks() {
     for rest in [StopMode::Closed, StopMode::Killed] {
         let subject = CorruptionFixture::new(rest);
-        let (last, start) = subject.last_commit();
+        let (last, start) = subject.last_commit_location();
         for (path, length) in subject.files() {
             for size in [8, 64, 512] {
                 let step = if length > 5000 { 515 } else { size.min(64) };

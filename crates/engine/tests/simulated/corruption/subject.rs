@@ -10,7 +10,7 @@ use aryavarth::{Durability, Error, LogOperation, Options, Sequence, SetOptions, 
 
 use crate::common::model::{Bytes, Contents, Value};
 use crate::common::run::reopen;
-use crate::common::workloads::{key, value};
+use crate::common::workloads::{numbered_key, padded_value};
 use crate::common::{KvStore, STORE, options, store_folder};
 
 /// A range of bytes in one of the store's files, such as the location of a record.
@@ -60,9 +60,9 @@ impl CorruptionFixture {
         let mut older = Vec::new();
         let mut set = |contents: &mut Contents, key_number: usize, length: usize| {
             number += 1;
-            let bytes = value(&format!("value {number}"), length);
-            store.set(key(key_number), &bytes).unwrap();
-            contents.put(&key(key_number), Some(&bytes));
+            let bytes = padded_value(&format!("value {number}"), length);
+            store.set(numbered_key(key_number), &bytes).unwrap();
+            contents.put(&numbered_key(key_number), Some(&bytes));
         };
         for key_number in 0..6 {
             set(&mut contents, key_number, 60);
@@ -77,16 +77,16 @@ impl CorruptionFixture {
         store.checkpoint().unwrap();
         remember();
         set(&mut contents, 1, 40);
-        store.remove(key(2)).unwrap();
-        contents.put(&key(2), None);
+        store.remove(numbered_key(2)).unwrap();
+        contents.put(&numbered_key(2), None);
         store.backup("/backup-one").unwrap();
         set(&mut contents, 6, 70);
         let mut batch = aryavarth::WriteBatch::new();
-        batch.set(key(7), "seven").set(key(8), "eight").remove(key(5));
+        batch.set(numbered_key(7), "seven").set(numbered_key(8), "eight").remove(numbered_key(5));
         store.write(&batch).unwrap();
-        contents.put(&key(7), Some(b"seven"));
-        contents.put(&key(8), Some(b"eight"));
-        contents.put(&key(5), None);
+        contents.put(&numbered_key(7), Some(b"seven"));
+        contents.put(&numbered_key(8), Some(b"eight"));
+        contents.put(&numbered_key(5), None);
         store.backup("/backup-two").unwrap();
         set(&mut contents, 3, 50);
         store.checkpoint().unwrap();
@@ -107,7 +107,7 @@ impl CorruptionFixture {
         copies.iter().filter(|path| path.starts_with("/backup-one")).for_each(|p| disk.delete(p));
         copies.iter().filter(|path| path.starts_with("/backup-two")).for_each(|p| disk.delete(p));
         older.retain(|(path, _)| path.starts_with(STORE));
-        let keys = (0..12).map(key).collect();
+        let keys = (0..12).map(numbered_key).collect();
         let (places, records) = records(&disk);
         CorruptionFixture { disk, contents, before, keys, places, records, older }
     }
@@ -133,8 +133,8 @@ impl CorruptionFixture {
     }
 
     /// Returns the file and offset at which the last commit starts.
-    pub fn last_commit(&self) -> (&Path, u64) {
-        let last = &self.places[&key(10)];
+    pub fn last_commit_location(&self) -> (&Path, u64) {
+        let last = &self.places[&numbered_key(10)];
         (&last.path, last.bytes.start)
     }
 

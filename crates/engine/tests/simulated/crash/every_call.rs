@@ -17,9 +17,9 @@ use aryavarth::disk::Disk;
 use aryavarth::disk::sim::{CallKind, CrashPlan, DiskCall, SimDisk};
 use aryavarth::{Durability, UnixMillis};
 
-use crate::common::model::{Bytes, Contents, History};
+use crate::common::model::{Bytes, Contents, WorkloadHistory};
 use crate::common::observe::CheckDepth;
-use crate::common::run::{WorkloadProgress, run};
+use crate::common::run::{WorkloadProgress, run_workload};
 use crate::common::{PanicContext, is_exhaustive, observe};
 
 /// The contents of the store and its backups, as recovered from a crash image.
@@ -34,7 +34,7 @@ pub type MakeDisk = fn() -> SimDisk;
 
 /// Enumerates and checks all crashes of one workload.
 pub struct ExhaustiveCrashTest<'a> {
-    history: &'a History,
+    history: &'a WorkloadHistory,
     durability: Durability,
     make_disk: MakeDisk,
     /// One in this many images is crashed a second time during recovery.
@@ -50,7 +50,7 @@ pub struct ExhaustiveCrashTest<'a> {
 impl<'a> ExhaustiveCrashTest<'a> {
     /// Prepares to test every crash of `history` on disks created by `make_disk`.
     pub fn new(
-        history: &'a History,
+        history: &'a WorkloadHistory,
         durability: Durability,
         make_disk: MakeDisk,
     ) -> ExhaustiveCrashTest<'a> {
@@ -67,7 +67,7 @@ impl<'a> ExhaustiveCrashTest<'a> {
     }
 
     /// Runs `inspect` on every crash image, both before and after it is opened.
-    pub fn inspect_with(mut self, inspect: fn(&SimDisk)) -> ExhaustiveCrashTest<'a> {
+    pub fn with_image_inspector(mut self, inspect: fn(&SimDisk)) -> ExhaustiveCrashTest<'a> {
         self.inspect = inspect;
         self
     }
@@ -75,7 +75,7 @@ impl<'a> ExhaustiveCrashTest<'a> {
     /// Crashes the workload at every disk call and checks each recovery.
     pub fn run(mut self) {
         let disk = (self.make_disk)();
-        let (progress, store) = run(self.history, &disk, self.durability);
+        let (progress, store) = run_workload(self.history, &disk, self.durability);
         assert_eq!(progress.acknowledged, self.history.steps.len());
         drop(store);
         let trace = disk.trace();
@@ -101,7 +101,7 @@ impl<'a> ExhaustiveCrashTest<'a> {
     fn crash_before(&mut self, call: &DiskCall) {
         let disk = (self.make_disk)();
         disk.crash_at(call.number);
-        let (progress, store) = run(self.history, &disk, self.durability);
+        let (progress, store) = run_workload(self.history, &disk, self.durability);
         drop(store);
         assert!(disk.is_crashed());
         for plan in sampled_crash_plans(&disk) {
@@ -115,7 +115,7 @@ impl<'a> ExhaustiveCrashTest<'a> {
         for torn in &WRITE_TEARS {
             let disk = (self.make_disk)();
             disk.crash_during_write(call.number, *torn);
-            let (progress, store) = run(self.history, &disk, self.durability);
+            let (progress, store) = run_workload(self.history, &disk, self.durability);
             drop(store);
             assert!(disk.is_crashed());
             self.check(&disk, call, CrashPlan::KillProcess, &progress);
@@ -135,9 +135,9 @@ impl<'a> ExhaustiveCrashTest<'a> {
         let image = disk.crashed_image(plan);
         let is_killed = plan == CrashPlan::KillProcess;
         let allowed = if is_killed {
-            progress.steps_surviving_kill()
+            progress.step_range_after_kill()
         } else {
-            progress.steps_surviving_power_loss()
+            progress.step_range_after_power_loss()
         };
         let id = observe::fingerprint(&image)
             ^ u128::from(is_killed)
@@ -153,8 +153,11 @@ impl<'a> ExhaustiveCrashTest<'a> {
             if id.is_multiple_of(self.again) {
                 // Unsynced writes that survived the kill may still be lost in a power failure,
                 // because no reader has observed them since.
-                let steps =
-                    if is_killed { progress.steps_surviving_power_loss() } else { allowed.clone() };
+                let steps = if is_killed {
+                    progress.step_range_after_power_loss()
+                } else {
+                    allowed.clone()
+                };
                 self.crash_again(&image, steps);
             }
             self.found.insert(id, found);
@@ -166,8 +169,8 @@ impl<'a> ExhaustiveCrashTest<'a> {
             let completed = progress.backups.iter().find(|(name, _)| name == directory);
             match (completed, contents) {
                 (Some((_, steps)), Some(contents)) => {
-                    let expected = self.history.after[*steps].unexpired_at(now);
-                    assert_eq!(contents.unexpired_at(now), expected, "backup {directory}");
+                    let expected = self.history.after[*steps].unexpired_entries(now);
+                    assert_eq!(contents.unexpired_entries(now), expected, "backup {directory}");
                 }
                 (Some(_), None) => panic!("the backup {directory} does not open"),
                 (None, _) => {}
@@ -183,7 +186,7 @@ impl<'a> ExhaustiveCrashTest<'a> {
             (directory, observe::read_backup(&copy, directory, &self.keys))
         });
         let copy = image.crashed_image(CrashPlan::KillProcess);
-        let contents = observe::recover(&copy, self.durability, &self.keys, depth);
+        let contents = observe::recover_and_verify(&copy, self.durability, &self.keys, depth);
         (self.inspect)(&copy);
         Recovered { contents, backups: backups.into() }
     }
@@ -201,16 +204,20 @@ impl<'a> ExhaustiveCrashTest<'a> {
                 let _context = PanicContext(|| format!("again at {call:?}, {plan:?}"));
                 let image = disk.crashed_image(plan);
                 (self.inspect)(&image);
-                let found =
-                    observe::recover(&image, self.durability, &self.keys, CheckDepth::Brief);
+                let found = observe::recover_and_verify(
+                    &image,
+                    self.durability,
+                    &self.keys,
+                    CheckDepth::Brief,
+                );
                 self.assert_allowed(&found, steps.clone(), image.wall_clock());
             }
         }
     }
 
     fn assert_allowed(&self, found: &Contents, steps: RangeInclusive<usize>, now: UnixMillis) {
-        let found = found.unexpired_at(now);
-        let after = |steps: usize| self.history.after[steps].unexpired_at(now);
+        let found = found.unexpired_entries(now);
+        let after = |steps: usize| self.history.after[steps].unexpired_entries(now);
         assert!(
             steps.clone().any(|steps| after(steps) == found),
             "found    {found:?}\nexpected {:?}\nor       {:?}",

@@ -9,7 +9,7 @@ use super::{history, new_disk};
 use crate::common::model::WorkloadStep;
 use crate::common::observe;
 use crate::common::run::reopen;
-use crate::common::workloads::{WorkloadBuilder, key, value};
+use crate::common::workloads::{WorkloadBuilder, numbered_key, padded_value};
 
 /// Capacity of the simulated disk in bytes.
 const CAPACITY: u64 = 80 << 10;
@@ -38,7 +38,7 @@ fn empty(image: &SimDisk) {
         assert!(store.remove(key).expect("removes are taken on a full disk"));
     }
     store.compact().expect("compaction makes space");
-    store.set(key(0), value("again", LENGTH)).expect("there is space again");
+    store.set(numbered_key(0), padded_value("again", LENGTH)).expect("there is space again");
     store.close().unwrap();
     // Lift the capacity limit, because the remaining checks write to the image without emptying it.
     image.set_capacity(1 << 40);
@@ -48,7 +48,9 @@ fn empty(image: &SimDisk) {
 #[ignore = "exhaustive; `.ci/run full` runs it"]
 fn a_full_store_that_is_emptied() {
     let store = reopen(&small_disk(), Durability::Always).unwrap();
-    let count = (0..).find(|number| store.set(key(*number), value("", LENGTH)).is_err()).unwrap();
+    let count = (0..)
+        .find(|number| store.set(numbered_key(*number), padded_value("", LENGTH)).is_err())
+        .unwrap();
     assert!(count >= 8, "only {count} keys fit");
     let mut script = WorkloadBuilder::new();
     (0..count).for_each(|number| _ = script.set(number, LENGTH));
@@ -56,7 +58,9 @@ fn a_full_store_that_is_emptied() {
     for start in 0..3 {
         (start..count).step_by(3).for_each(|number| _ = script.remove(number));
     }
-    script.step(WorkloadStep::Compact).set(1, LENGTH).set(2, LENGTH);
+    script.add_step(WorkloadStep::Compact).set(1, LENGTH).set(2, LENGTH);
     let history = history(script.finish());
-    ExhaustiveCrashTest::new(&history, Durability::Always, small_disk).inspect_with(empty).run();
+    ExhaustiveCrashTest::new(&history, Durability::Always, small_disk)
+        .with_image_inspector(empty)
+        .run();
 }

@@ -10,7 +10,7 @@ use aryavarth::disk::sim::SimDisk;
 use aryavarth::{Durability, Error, KvStore};
 
 use super::every_call::ExhaustiveCrashTest;
-use crate::common::model::{Contents, History, WorkloadStep};
+use crate::common::model::{Contents, WorkloadHistory, WorkloadStep};
 use crate::common::{STORE, options};
 
 /// Legacy KVS1 logs that use every spelling of the commands. The final line of the last log was
@@ -67,7 +67,7 @@ fn originals_are_kept(disk: &SimDisk) {
     }
 }
 
-fn converted() -> History {
+fn converted() -> WorkloadHistory {
     let mut contents = Contents::default();
     for (key, value) in [("b", "again"), ("e", "five"), ("f", "six")] {
         contents.put(key.as_bytes(), Some(value.as_bytes()));
@@ -78,20 +78,20 @@ fn converted() -> History {
         WorkloadStep::Reopen,
         WorkloadStep::Set(b"f".to_vec(), b"newer".to_vec()),
     ];
-    History::new(contents, steps, old_store().wall_clock())
+    WorkloadHistory::new(contents, steps, old_store().wall_clock())
 }
 
 #[test]
 fn conversion_with_always_durability() {
     ExhaustiveCrashTest::new(&converted(), Durability::Always, old_store)
-        .inspect_with(originals_are_kept)
+        .with_image_inspector(originals_are_kept)
         .run();
 }
 
 #[test]
 fn conversion_with_os_durability() {
     ExhaustiveCrashTest::new(&converted(), Durability::Os, old_store)
-        .inspect_with(originals_are_kept)
+        .with_image_inspector(originals_are_kept)
         .run();
 }
 

@@ -18,7 +18,7 @@ use aryavarth::disk::{Access, Disk, DiskFile, DiskLock, LockError};
 use aryavarth::{Durability, LogOperation, Options, SegmentId, UnixMillis, read_log};
 
 use crate::common::model::{Bytes, Contents};
-use crate::common::workloads::{key, value};
+use crate::common::workloads::{numbered_key, padded_value};
 use crate::common::{KvStore, PanicContext, STORE, observe, store_folder};
 
 type InjectedWrite = Box<dyn FnOnce() + Send>;
@@ -164,18 +164,18 @@ const KEYS: usize = 6;
 
 /// Creates a store with stale records in every segment.
 fn stale_store(gate: &Gate) -> (KvStore, Contents) {
-    let options = Options::tiny().disk(Arc::new(gate.clone()));
+    let options = Options::tiny_for_tests().disk(Arc::new(gate.clone()));
     let store = KvStore::open_with(STORE, options).unwrap();
     let mut contents = Contents::default();
     for round in 0..3 {
         for number in round..KEYS {
-            let bytes = value(&format!("{round} {number}"), 600);
-            store.set(key(number), &bytes).unwrap();
-            contents.put(&key(number), Some(&bytes));
+            let bytes = padded_value(&format!("{round} {number}"), 600);
+            store.set(numbered_key(number), &bytes).unwrap();
+            contents.put(&numbered_key(number), Some(&bytes));
         }
     }
-    store.remove(key(5)).unwrap();
-    contents.put(&key(5), None);
+    store.remove(numbered_key(5)).unwrap();
+    contents.put(&numbered_key(5), None);
     (store, contents)
 }
 
@@ -201,26 +201,36 @@ fn meddle(count: usize, write: &[(Bytes, Option<Bytes>)], work: fn(&KvStore)) ->
     for (key, value) in write {
         contents.put(key, value.as_deref());
     }
-    let keys: Vec<_> = (0..KEYS).map(key).collect();
+    let keys: Vec<_> = (0..KEYS).map(numbered_key).collect();
     let _context = PanicContext(|| format!("meddled before call {count}: {write:?}"));
     assert_eq!(observe::read_contents(&store, &keys), contents);
     for plan in gate.disk.crash_plans() {
         let image = gate.disk.crashed_image(plan);
-        let found = observe::recover(&image, Durability::Always, &keys, observe::CheckDepth::Brief);
+        let found = observe::recover_and_verify(
+            &image,
+            Durability::Always,
+            &keys,
+            observe::CheckDepth::Brief,
+        );
         assert_eq!(found, contents, "{plan:?}");
     }
     store.compact().unwrap();
     assert_eq!(observe::read_contents(&store, &keys), contents, "compacted once more");
     store.close().unwrap();
     let image = gate.disk.crashed_image(CrashPlan::LoseUnsynced);
-    let found = observe::recover(&image, Durability::Always, &keys, observe::CheckDepth::Thorough);
+    let found = observe::recover_and_verify(
+        &image,
+        Durability::Always,
+        &keys,
+        observe::CheckDepth::Thorough,
+    );
     assert_eq!(found, contents, "closed");
     true
 }
 
 fn inject_at_every_call(least: usize, work: fn(&KvStore)) {
     let all = |value: Option<&[u8]>| -> Vec<(Bytes, Option<Bytes>)> {
-        (0..KEYS).map(|number| (key(number), value.map(<[u8]>::to_vec))).collect()
+        (0..KEYS).map(|number| (numbered_key(number), value.map(<[u8]>::to_vec))).collect()
     };
     for write in [all(Some(b"new")), all(None)] {
         let calls = (0..).take_while(|count| meddle(*count, &write, work)).count();
@@ -254,7 +264,7 @@ fn compaction_after_a_checkpoint_with_writes_in_its_middle() {
 #[test]
 fn a_gap_in_versions_is_not_mistaken_for_data_loss() {
     let gate = Gate::default();
-    let options = Options::tiny().durability(Durability::Os).disk(Arc::new(gate.clone()));
+    let options = Options::tiny_for_tests().durability(Durability::Os).disk(Arc::new(gate.clone()));
     let (store, _) = stale_store(&gate);
     store.close().unwrap();
     let store = KvStore::open_with(STORE, options).unwrap();
@@ -279,7 +289,7 @@ fn a_gap_in_versions_is_not_mistaken_for_data_loss() {
     let cut = cut.lock().unwrap().take().expect("both have run");
     drop(store);
     let open = |disk: &SimDisk| observe::open(disk, Durability::Always);
-    let large = value("large", 5000);
+    let large = padded_value("large", 5000);
     let whole = cut.crashed_image(CrashPlan::KillProcess);
     let store = open(&whole);
     assert_eq!((store.get("kept").unwrap().is_some(), store.get("lost").unwrap()), (true, None));
@@ -313,19 +323,19 @@ fn reread(disk: &SimDisk, plan: CrashPlan) -> Contents {
     if image.files().iter().any(|(path, _)| *path == checkpoint) {
         image.delete(&checkpoint);
     }
-    let keys: Vec<_> = (0..MANY).map(key).collect();
-    observe::recover(&image, Durability::Always, &keys, observe::CheckDepth::Brief)
+    let keys: Vec<_> = (0..MANY).map(numbered_key).collect();
+    observe::recover_and_verify(&image, Durability::Always, &keys, observe::CheckDepth::Brief)
 }
 
 /// A number of keys whose values span several segments.
 const MANY: usize = 16;
 
 fn large_store(gate: &Gate, durability: Durability) -> KvStore {
-    let options = Options::tiny().durability(durability).disk(Arc::new(gate.clone()));
+    let options = Options::tiny_for_tests().durability(durability).disk(Arc::new(gate.clone()));
     let store = KvStore::open_with(STORE, options).unwrap();
     for number in 0..MANY {
-        store.set(key(number), value(&format!("old {number}"), 600)).unwrap();
-        store.set("stale", value("stale", 300)).unwrap();
+        store.set(numbered_key(number), padded_value(&format!("old {number}"), 600)).unwrap();
+        store.set("stale", padded_value("stale", 300)).unwrap();
     }
     store.remove("stale").unwrap();
     store.sync().unwrap();
@@ -341,7 +351,7 @@ fn a_synced_value_goes_only_after_its_successor_is_synced() {
         let store = large_store(&gate, Durability::Os);
         let inside = store.clone();
         gate.inject_after(*count, move || {
-            (0..MANY).for_each(|number| inside.set(key(number), "new").unwrap());
+            (0..MANY).for_each(|number| inside.set(numbered_key(number), "new").unwrap());
         });
         store.compact().unwrap();
         if gate.close() {
@@ -349,7 +359,7 @@ fn a_synced_value_goes_only_after_its_successor_is_synced() {
         }
         let found = reread(&gate.disk, CrashPlan::LoseUnsynced);
         for number in 0..MANY {
-            let there = found.0.get(&key(number));
+            let there = found.0.get(&numbered_key(number));
             assert!(there.is_some(), "meddled before call {count}: {number} is gone");
         }
         true
@@ -364,16 +374,16 @@ fn a_value_survives_a_deadline_change_during_compaction() {
     let calls = (0..).take_while(|count| {
         let gate = Gate::default();
         let store = large_store(&gate, Durability::Always);
-        let in_a_day = |number| store.expire_in(key(number), Duration::from_secs(86_400));
+        let in_a_day = |number| store.expire_in(numbered_key(number), Duration::from_secs(86_400));
         // Give half of the keys a deadline record that refers to their value before the compaction
         // starts.
         (0..MANY / 2).for_each(|number| assert!(in_a_day(number).unwrap()));
         let inside = store.clone();
         gate.inject_after(*count, move || {
-            (0..MANY / 2).for_each(|number| assert!(inside.persist(key(number)).unwrap()));
+            (0..MANY / 2).for_each(|number| assert!(inside.persist(numbered_key(number)).unwrap()));
             let soon = Duration::from_secs(3600);
             let mut others = MANY / 2..MANY;
-            assert!(others.all(|number| inside.expire_in(key(number), soon).unwrap()));
+            assert!(others.all(|number| inside.expire_in(numbered_key(number), soon).unwrap()));
         });
         store.compact().unwrap();
         if gate.close() {
@@ -383,9 +393,9 @@ fn a_value_survives_a_deadline_change_during_compaction() {
         let check = || {
             let found = reread(&gate.disk, CrashPlan::LoseUnsynced);
             for number in 0..MANY {
-                let written = value(&format!("old {number}"), 600);
-                let there = &found.0[&key(number)];
-                assert_eq!(store.get(key(number)).unwrap().as_ref(), Some(&written));
+                let written = padded_value(&format!("old {number}"), 600);
+                let there = &found.0[&numbered_key(number)];
+                assert_eq!(store.get(numbered_key(number)).unwrap().as_ref(), Some(&written));
                 let expires = there.expires_at.is_some();
                 assert_eq!((&there.bytes, expires), (&written, number >= MANY / 2));
             }
@@ -412,7 +422,7 @@ fn what_was_removed_while_it_was_copied_stays_hidden() {
         let images = Arc::<Mutex<Vec<SimDisk>>>::default();
         let seen = Arc::clone(&images);
         gate.inject_after(*count, move || {
-            (0..MANY).for_each(|number| assert!(inside.remove(key(number)).unwrap()));
+            (0..MANY).for_each(|number| assert!(inside.remove(numbered_key(number)).unwrap()));
             watch(&watched, seen);
         });
         store.compact().unwrap();
@@ -441,7 +451,7 @@ fn watch(gate: &Gate, images: Arc<Mutex<Vec<SimDisk>>>) {
 fn check_births(disk: &SimDisk) -> usize {
     let mut sets = Vec::new();
     let mut removes = BTreeMap::new();
-    read_log(STORE, &Options::tiny().disk(Arc::new(disk.clone())), |record| {
+    read_log(STORE, &Options::tiny_for_tests().disk(Arc::new(disk.clone())), |record| {
         match record.operation {
             LogOperation::Set { key, .. } => sets.push((key, record.position.segment)),
             LogOperation::Remove { key } => drop(removes.insert(key, record.sequence)),

@@ -21,7 +21,7 @@ const PLANS: [CrashPlan; 5] = [
 ];
 
 fn options(disk: &SimDisk) -> Options {
-    Options::tiny().disk(Arc::new(disk.clone()))
+    Options::tiny_for_tests().disk(Arc::new(disk.clone()))
 }
 
 fn written() -> SimDisk {

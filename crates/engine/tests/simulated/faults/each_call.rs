@@ -3,12 +3,12 @@
 use std::io::ErrorKind;
 
 use aryavarth::disk::Disk;
-use aryavarth::disk::sim::{CallKind, CrashPlan, DiskCall, FailedSync, Fault, SimDisk};
+use aryavarth::disk::sim::{CallKind, CrashPlan, DiskCall, Fault, SimDisk, SyncFailureMode};
 use aryavarth::{Durability, Error};
 
-use crate::common::model::{Bytes, Contents, History, WorkloadStep};
+use crate::common::model::{Bytes, Contents, WorkloadHistory, WorkloadStep};
 use crate::common::observe::{self, CheckDepth};
-use crate::common::run::{perform, reopen};
+use crate::common::run::{execute_step, reopen};
 use crate::common::workloads::{WorkloadBuilder, maintenance_workload};
 use crate::common::{KvStore, PanicContext, STORE, options, store_folder};
 
@@ -19,11 +19,15 @@ fn new_disk() -> SimDisk {
 fn writes() -> Vec<WorkloadStep> {
     let mut script = WorkloadBuilder::new();
     script.set(1, 40).set(2, 300).set(1, 7).remove(2).batch(&[3, 4, 5], &[1], 60);
-    script.set_if_absent(6, 20).step(WorkloadStep::Sync);
+    script.set_if_absent(6, 20).add_step(WorkloadStep::Sync);
     for number in 0..6 {
         script.set(number, 900);
     }
-    script.batch(&[0, 1, 2, 3], &[4, 5], 1200).set(9, 5000).remove(3).step(WorkloadStep::Reopen);
+    script
+        .batch(&[0, 1, 2, 3], &[4, 5], 1200)
+        .set(9, 5000)
+        .remove(3)
+        .add_step(WorkloadStep::Reopen);
     script.set(2, 100).remove(9).batch(&[1], &[2], 10);
     script.finish()
 }
@@ -63,8 +67,8 @@ fn faults(kind: CallKind) -> Vec<Fault> {
             short.into_iter().chain([Fault::DeviceError]).collect()
         }
         CallKind::Sync | CallKind::SyncDirectory => vec![
-            Fault::SyncFails(FailedSync::Dropped),
-            Fault::SyncFails(FailedSync::Kept),
+            Fault::SyncFails(SyncFailureMode::Dropped),
+            Fault::SyncFails(SyncFailureMode::Kept),
             Fault::StorageFull,
         ],
         CallKind::Allocate => vec![Fault::StorageFull, plain],
@@ -80,7 +84,7 @@ fn faults(kind: CallKind) -> Vec<Fault> {
 /// A run of a workload with one injected disk fault.
 struct Faulty<'a> {
     disk: SimDisk,
-    history: &'a History,
+    history: &'a WorkloadHistory,
     keys: Vec<Bytes>,
     call: &'a DiskCall,
     fault: Fault,
@@ -128,7 +132,7 @@ impl Faulty<'_> {
     /// machine is rebooted, which loses the unsynced directory entries.
     fn open(&mut self) -> KvStore {
         let stopped = self.call.kind == CallKind::SyncDirectory
-            && self.fault == Fault::SyncFails(FailedSync::Dropped);
+            && self.fault == Fault::SyncFails(SyncFailureMode::Dropped);
         if stopped && self.has_failed() && !self.is_rebooted {
             self.is_rebooted = true;
             self.disk = self.disk.crashed_image(CrashPlan::LoseUnsynced);
@@ -158,7 +162,7 @@ impl Faulty<'_> {
     fn step(&mut self, store: &KvStore, step: &WorkloadStep, what: &str) {
         let mut after = self.allowed.certain.clone();
         let writes = step.apply(&mut after, self.disk.wall_clock());
-        match perform(store, &self.disk, step) {
+        match execute_step(store, &self.disk, step) {
             Ok(wrote) => {
                 assert_eq!(wrote, writes, "{what}");
                 assert!(!wrote || self.allowed.perhaps.is_none(), "{what}: behind the fence");
@@ -209,18 +213,24 @@ impl Faulty<'_> {
         // First, check recovery from a crash at this point.
         for plan in [CrashPlan::LoseUnsynced, CrashPlan::KeepAll, CrashPlan::KillProcess] {
             let image = self.disk.crashed_image(plan);
-            let found = observe::recover(&image, self.durability, &self.keys, CheckDepth::Brief);
+            let found =
+                observe::recover_and_verify(&image, self.durability, &self.keys, CheckDepth::Brief);
             self.allowed.assert(&found, &format!("{plan:?}"));
         }
         // Then check recovery after closing the store cleanly.
         let _ = store.close();
         drop(self.open());
-        let found = observe::recover(&self.disk, self.durability, &self.keys, CheckDepth::Thorough);
+        let found = observe::recover_and_verify(
+            &self.disk,
+            self.durability,
+            &self.keys,
+            CheckDepth::Thorough,
+        );
         self.allowed.assert(&found, "reopened twice");
     }
 }
 
-fn faulty<'a>(history: &'a History, call: &'a DiskCall, fault: Fault) -> Faulty<'a> {
+fn faulty<'a>(history: &'a WorkloadHistory, call: &'a DiskCall, fault: Fault) -> Faulty<'a> {
     let disk = new_disk();
     disk.fail_at(call.number, fault);
     Faulty {
@@ -235,7 +245,7 @@ fn faulty<'a>(history: &'a History, call: &'a DiskCall, fault: Fault) -> Faulty<
     }
 }
 
-fn try_all(history: &History) {
+fn try_all(history: &WorkloadHistory) {
     let never = DiskCall { number: u64::MAX, kind: CallKind::Lock, path: store_folder().into() };
     let mut whole = faulty(history, &never, Fault::DeviceError);
     drop(whole.steps());
@@ -253,7 +263,7 @@ fn try_all(history: &History) {
 
 #[test]
 fn each_call_of_writes_fails() {
-    try_all(&History::new(Contents::default(), writes(), new_disk().wall_clock()));
+    try_all(&WorkloadHistory::new(Contents::default(), writes(), new_disk().wall_clock()));
 }
 
 #[test]
@@ -267,7 +277,7 @@ fn each_call_of_maintenance_fails() {
             *step = WorkloadStep::Set(key.clone(), value.clone());
         }
     }
-    try_all(&History::new(Contents::default(), steps, new_disk().wall_clock()));
+    try_all(&WorkloadHistory::new(Contents::default(), steps, new_disk().wall_clock()));
 }
 
 #[test]
@@ -275,7 +285,7 @@ fn a_fence_stays_until_the_store_is_reopened() {
     let disk = new_disk();
     let store = KvStore::open_with(STORE, options(&disk, Durability::Always)).unwrap();
     store.set("a", "1").unwrap();
-    disk.fail_next(CallKind::Sync, Fault::SyncFails(FailedSync::Dropped));
+    disk.fail_next(CallKind::Sync, Fault::SyncFails(SyncFailureMode::Dropped));
     assert!(matches!(store.set("a", "2"), Err(Error::OutcomeUnknown { .. })));
     assert_eq!(store.get("a").unwrap().unwrap(), b"1", "what is not durable is not shown");
     for _ in 0..3 {

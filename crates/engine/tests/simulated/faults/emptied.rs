@@ -326,7 +326,7 @@ fn updates_work_on_a_full_disk_but_leave_the_space_for_removes() {
     bench.disk.fill();
     let update = |number| {
         let mut batch = WriteBatch::new();
-        batch.set(key(number), [b'y'; 100]).set_claim(SpaceClaim::Update);
+        batch.set(key(number), [b'y'; 100]).set_space_claim(SpaceClaim::Update);
         bench.store.write_unsynced(&batch)
     };
     // These updates create far more garbage than fits in the disk space reserved for them.

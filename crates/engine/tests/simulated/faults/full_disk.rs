@@ -8,11 +8,11 @@ use aryavarth::{Durability, Error, Maintenance, Options, Result};
 use crate::common::model::{Bytes, Contents};
 use crate::common::observe::{self, CheckDepth};
 use crate::common::run::reopen;
-use crate::common::workloads::{key, value};
+use crate::common::workloads::{numbered_key, padded_value};
 use crate::common::{KvStore, PanicContext, STORE};
 
 fn keys() -> Vec<Bytes> {
-    (0..40).map(key).collect()
+    (0..40).map(numbered_key).collect()
 }
 
 fn used(disk: &SimDisk) -> u64 {
@@ -29,10 +29,10 @@ fn unless_full<T>(outcome: Result<T>) -> Option<T> {
 }
 
 fn set(store: &KvStore, model: &mut Contents, number: usize, length: usize) -> bool {
-    let bytes = value(&format!("{number} {length}"), length);
-    let done = unless_full(store.set(key(number), &bytes)).is_some();
+    let bytes = padded_value(&format!("{number} {length}"), length);
+    let done = unless_full(store.set(numbered_key(number), &bytes)).is_some();
     if done {
-        model.put(&key(number), Some(&bytes));
+        model.put(&numbered_key(number), Some(&bytes));
     }
     done
 }
@@ -60,8 +60,8 @@ fn fill(capacity: u64, durability: Durability) {
         }
     }
     for removed in 0..number / 2 {
-        assert!(store.remove(key(removed)).unwrap(), "key {removed} is there");
-        model.put(&key(removed), None);
+        assert!(store.remove(numbered_key(removed)).unwrap(), "key {removed} is there");
+        model.put(&numbered_key(removed), None);
     }
     let _ = unless_full(store.compact());
     assert_eq!(observe::read_values(&store, &keys()), model, "after compaction");
@@ -72,12 +72,16 @@ fn fill(capacity: u64, durability: Durability) {
     let cut = disk.crashed_image(CrashPlan::LoseUnsynced);
     cut.set_capacity(1 << 30);
     if durability == Durability::Always {
-        let found = observe::recover(&cut, durability, &keys(), CheckDepth::Brief);
+        let found = observe::recover_and_verify(&cut, durability, &keys(), CheckDepth::Brief);
         assert_eq!(found, model, "after a power cut");
     }
     let killed = disk.crashed_image(CrashPlan::KillProcess);
     killed.set_capacity(1 << 30);
-    assert_eq!(observe::recover(&killed, durability, &keys(), CheckDepth::Brief), model, "killed");
+    assert_eq!(
+        observe::recover_and_verify(&killed, durability, &keys(), CheckDepth::Brief),
+        model,
+        "killed"
+    );
     // Writes must resume once space is available, without reopening the store.
     disk.set_capacity(1 << 30);
     for number in 0..20 {
@@ -88,7 +92,7 @@ fn fill(capacity: u64, durability: Durability) {
     assert_eq!(observe::read_values(&store, &keys()), model);
     store.close().unwrap();
     assert_eq!(
-        observe::recover(&disk, durability, &keys(), CheckDepth::Thorough),
+        observe::recover_and_verify(&disk, durability, &keys(), CheckDepth::Thorough),
         model,
         "reopened"
     );
@@ -164,12 +168,13 @@ fn a_checkpoint_that_does_not_fit_releases_its_space() {
 fn what_was_acknowledged_is_synced_when_the_store_is_closed_on_a_full_disk() {
     for segments in 1..4 {
         let disk = SimDisk::with_seed(1);
-        let options =
-            Options::tiny().maintenance(Maintenance::Background).durability(Durability::Os);
+        let options = Options::tiny_for_tests()
+            .maintenance(Maintenance::Background)
+            .durability(Durability::Os);
         let store = KvStore::open_with(STORE, options.disk(std::sync::Arc::new(disk.clone())));
         let store = store.unwrap();
         for number in 0..segments * 10 + 5 {
-            store.set(key(number), value("a", 300)).unwrap();
+            store.set(numbered_key(number), padded_value("a", 300)).unwrap();
         }
         disk.set_capacity(used(&disk));
         store.close().unwrap();
@@ -184,11 +189,11 @@ fn what_was_acknowledged_is_synced_when_the_store_is_closed_on_a_full_disk() {
 #[test]
 fn a_store_that_was_closed_on_a_full_disk_opens_on_it() {
     let disk = SimDisk::with_seed(1);
-    let options = Options::tiny().maintenance(Maintenance::Background);
+    let options = Options::tiny_for_tests().maintenance(Maintenance::Background);
     let options = options.disk(std::sync::Arc::new(disk.clone()));
     let store = KvStore::open_with(STORE, options).unwrap();
     for number in 0..8 {
-        store.set(key(number), value("a", 300)).unwrap();
+        store.set(numbered_key(number), padded_value("a", 300)).unwrap();
     }
     while store.stats().segments < 2 {
         std::thread::yield_now();
@@ -200,9 +205,9 @@ fn a_store_that_was_closed_on_a_full_disk_opens_on_it() {
     assert_eq!(store.len(), 8);
     // The remove may fail, because the space set aside for removes was released when the file was
     // truncated.
-    assert!(matches!(store.remove(key(1)), Ok(true) | Err(Error::DiskFull { .. })));
+    assert!(matches!(store.remove(numbered_key(1)), Ok(true) | Err(Error::DiskFull { .. })));
     disk.set_capacity(1 << 30);
-    (0..40).for_each(|number| store.set(key(number), value("b", 300)).unwrap());
+    (0..40).for_each(|number| store.set(numbered_key(number), padded_value("b", 300)).unwrap());
     store.close().unwrap();
     assert_eq!(reopen(&disk, Durability::Always).unwrap().len(), 40);
 }
@@ -210,9 +215,9 @@ fn a_store_that_was_closed_on_a_full_disk_opens_on_it() {
 #[test]
 fn a_copy_that_does_not_fit_leaves_nothing_behind() {
     let disk = SimDisk::with_seed(1);
-    let options = Options::tiny().disk(std::sync::Arc::new(disk.clone()));
+    let options = Options::tiny_for_tests().disk(std::sync::Arc::new(disk.clone()));
     let store = KvStore::open_with(STORE, options.clone()).unwrap();
-    (0..20).for_each(|number| store.set(key(number), value("v", 3000)).unwrap());
+    (0..20).for_each(|number| store.set(numbered_key(number), padded_value("v", 3000)).unwrap());
     store.backup("/backup").unwrap();
     store.close().unwrap();
     // The backup shares its files with the store, but a restored copy needs another 60 kB, which do

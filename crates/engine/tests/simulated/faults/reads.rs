@@ -4,20 +4,20 @@
 use aryavarth::disk::sim::{CrashPlan, Fault, Reads, SimDisk};
 use aryavarth::{Durability, Error};
 
-use crate::common::workloads::{key, value};
+use crate::common::workloads::{numbered_key, padded_value};
 use crate::common::{KvStore, STORE, options};
 
 const KEYS: usize = 8;
 
 fn expected(number: usize) -> Vec<u8> {
-    value(&format!("value {number}"), 700)
+    padded_value(&format!("value {number}"), 700)
 }
 
 /// Creates a store with two sealed segments and an open one, each holding some of the keys.
 fn store_on(disk: &SimDisk) -> KvStore {
     let store = KvStore::open_with(STORE, options(disk, Durability::Always)).unwrap();
     for number in 0..KEYS {
-        store.set(key(number), expected(number)).unwrap();
+        store.set(numbered_key(number), expected(number)).unwrap();
     }
     assert!(store.stats().segments > 1);
     store
@@ -31,15 +31,15 @@ fn each_read_of_each_key_fails_once() {
         let store = store_on(&disk);
         for number in 0..KEYS {
             let before = disk.calls();
-            assert_eq!(store.get(key(number)).unwrap().unwrap(), expected(number));
+            assert_eq!(store.get(numbered_key(number)).unwrap().unwrap(), expected(number));
             for call in 1..=disk.calls() - before {
                 disk.fail_at(disk.calls() + call, Fault::DeviceError);
-                match store.get(key(number)) {
+                match store.get(numbered_key(number)) {
                     Ok(value) => assert_eq!(value, Some(expected(number))),
                     Err(error) => assert!(!error.is_corruption(), "{error}: nothing is corrupt"),
                 }
                 for other in 0..KEYS {
-                    assert_eq!(store.get(key(other)).unwrap().unwrap(), expected(other));
+                    assert_eq!(store.get(numbered_key(other)).unwrap().unwrap(), expected(other));
                 }
             }
         }
@@ -65,7 +65,7 @@ fn salvage_and_verify_pass_over_a_bad_sector() {
     for number in 0..KEYS {
         let (file, at) = find(&disk, format!("value {number}").as_bytes());
         if file != path || at + 800 < page.start || at >= page.end + 100 {
-            assert_eq!(store.get(key(number)).unwrap(), Some(expected(number)));
+            assert_eq!(store.get(numbered_key(number)).unwrap(), Some(expected(number)));
             elsewhere += 1;
         }
     }
@@ -85,7 +85,7 @@ fn broken_media_under_a_value_are_an_error_of_that_key_alone() {
             let (path, offset) = find(&disk, start.as_bytes());
             disk.make_unreadable(&path, offset + 100, 512);
             for number in 0..KEYS {
-                match store.get(key(number)) {
+                match store.get(numbered_key(number)) {
                     Ok(value) if number != broken => assert_eq!(value, Some(expected(number))),
                     Err(_) if number == broken => {}
                     other => panic!("key {number} with {broken} broken: {other:?}"),

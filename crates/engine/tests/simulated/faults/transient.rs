@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use aryavarth::disk::sim::{CallKind, CrashPlan, FailedSync, Fault, SimDisk};
+use aryavarth::disk::sim::{CallKind, CrashPlan, Fault, SimDisk, SyncFailureMode};
 use aryavarth::disk::{Access, Disk};
 use aryavarth::{Durability, Error, Options, restore};
 
@@ -47,7 +47,7 @@ fn a_sync_that_fails_during_a_repair_is_not_forgotten() {
     let place = disk.contents(&log).windows(9).position(|part| part == b"the value").unwrap();
     disk.flip_bit(&log, place as u64, 0);
     let corruption = store.get("a").unwrap_err();
-    disk.fail_next(CallKind::Sync, Fault::SyncFails(FailedSync::Dropped));
+    disk.fail_next(CallKind::Sync, Fault::SyncFails(SyncFailureMode::Dropped));
     assert!(store.repair_record(&corruption, b"a", b"the value").is_err());
     assert!(matches!(store.sync(), Err(Error::Fenced { .. } | Error::OutcomeUnknown { .. })));
 }
@@ -55,7 +55,7 @@ fn a_sync_that_fails_during_a_repair_is_not_forgotten() {
 #[test]
 fn a_backup_with_a_corrupt_checkpoint_is_restored() {
     let disk = SimDisk::new();
-    let options = Options::tiny().disk(Arc::new(disk.clone()));
+    let options = Options::tiny_for_tests().disk(Arc::new(disk.clone()));
     let store = KvStore::open_with(STORE, options.clone()).unwrap();
     (0..50_u8).for_each(|number| store.set([number], "x").unwrap());
     store.checkpoint().unwrap();

@@ -22,7 +22,11 @@ fn entry_id(word: &str) -> EntryId {
 
 /// Executes one replicated-log command and returns its output. `batch` parses the text of a write
 /// batch.
-pub fn perform(store: &KvStore, line: &str, batch: impl Fn(&str) -> WriteBatch) -> Result<String> {
+pub fn execute_log_command(
+    store: &KvStore,
+    line: &str,
+    batch: impl Fn(&str) -> WriteBatch,
+) -> Result<String> {
     let words: Vec<&str> = line.splitn(4, ' ').collect();
     let log = store.create_replica(ShardId(parse_number(words[1]) as u16))?;
     match words[..] {
@@ -35,7 +39,7 @@ pub fn perform(store: &KvStore, line: &str, batch: impl Fn(&str) -> WriteBatch) 
         ["commit", _, index] => {
             let index = EntryIndex(parse_number(index));
             if let Some(entry) = log.read(index..index.next(), 1)?.first() {
-                log.save_committed(entry.id)?;
+                log.save_commit_index(entry.id)?;
             }
             log.apply(index)?;
         }

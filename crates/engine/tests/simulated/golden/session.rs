@@ -23,7 +23,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth::disk::sim::{CallKind, CrashPlan, FailedSync, Fault, SimDisk};
+use aryavarth::disk::sim::{CallKind, CrashPlan, Fault, SimDisk, SyncFailureMode};
 use aryavarth::{
     Durability, Entry, Expected, KvStore, Options, Result, Sequence, SetOptions, SetOutcome,
     UnixMillis, VerifyReport, WriteBatch,
@@ -90,7 +90,7 @@ impl Session {
                     .collect())
             }
             ["wait", millis] => {
-                self.disk.advance(Duration::from_millis(parse_number(millis)));
+                self.disk.advance_clocks(Duration::from_millis(parse_number(millis)));
                 Ok(String::new())
             }
             ["capacity", bytes] => {
@@ -122,7 +122,7 @@ impl Session {
                 ..,
             ] => {
                 let store = self.store()?;
-                replicated::perform(&store, line, |parts| self.batch(parts))
+                replicated::execute_log_command(&store, line, |parts| self.batch(parts))
             }
             _ => self.ask(&words),
         }
@@ -144,7 +144,7 @@ impl Session {
     }
 
     fn options(&self) -> Options {
-        Options::tiny()
+        Options::tiny_for_tests()
             .durability(self.durability)
             .segment_size(self.segment_size)
             .disk(Arc::new(self.disk.clone()))
@@ -175,7 +175,7 @@ impl Session {
             _ => panic!("unknown call {call:?}"),
         };
         let fault = match fault {
-            "dropped" => Fault::SyncFails(FailedSync::Dropped),
+            "dropped" => Fault::SyncFails(SyncFailureMode::Dropped),
             "device" => Fault::DeviceError,
             "denied" => Fault::Error(ErrorKind::PermissionDenied),
             _ => panic!("unknown fault {fault:?}"),
@@ -207,7 +207,8 @@ impl Session {
         match words {
             ["dump"] => self.dump(),
             ["manifest"] => {
-                let folder = KvStore::folder(&self.disk, self.directory()).unwrap().unwrap();
+                let folder =
+                    KvStore::find_store_folder(&self.disk, self.directory()).unwrap().unwrap();
                 show::format_manifest(&self.disk.contents(&folder.join("manifest")))
             }
             ["files"] => {

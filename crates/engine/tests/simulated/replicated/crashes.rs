@@ -13,7 +13,7 @@ use aryavarth::{
     ShardId, WriteBatch,
 };
 
-use super::model::{Logs, Map, Step, workload};
+use super::model::{LogWorkloadStep, Map, ShardLogModels, workload};
 use crate::common::{PanicContext, STORE, is_exhaustive, observe, options};
 
 const SHARDS: [u16; 2] = [1, 2];
@@ -39,13 +39,13 @@ fn open(disk: &SimDisk) -> Result<(KvStore, Handles), Error> {
 fn perform(
     store: &KvStore,
     handles: &Handles,
-    step: &Step,
-    before: &Logs,
-    after: &Logs,
+    step: &LogWorkloadStep,
+    before: &ShardLogModels,
+    after: &ShardLogModels,
 ) -> Result<(), Error> {
     let log = |shard: &u16| &after.0[shard];
     match step {
-        Step::Append(shard, effects) => {
+        LogWorkloadStep::Append(shard, effects) => {
             let mut batch = WriteBatch::new();
             for (key, value) in effects {
                 match value {
@@ -53,48 +53,48 @@ fn perform(
                     None => batch.remove(key),
                 };
             }
-            let id = log(shard).last().unwrap();
+            let id = log(shard).last_entry_id().unwrap();
             handles[shard].append(&[NewEntry { id, payload: Payload::Effects(&batch) }])
         }
-        Step::Config(shard, config) => {
-            let id = log(shard).last().unwrap();
+        LogWorkloadStep::Config(shard, config) => {
+            let id = log(shard).last_entry_id().unwrap();
             let payload = Payload::Config(config.as_bytes());
             handles[shard].append(&[NewEntry { id, payload }])?;
-            handles[shard].save_committed(id)?;
+            handles[shard].save_commit_index(id)?;
             handles[shard].apply(id.index)
         }
-        Step::Vote(shard) => handles[shard].save_vote(&log(shard).term.to_le_bytes()),
-        Step::Commit(shard, _) => {
+        LogWorkloadStep::Vote(shard) => handles[shard].save_vote(&log(shard).term.to_le_bytes()),
+        LogWorkloadStep::Commit(shard, _) => {
             let log = log(shard);
             let (id, _) = log.entries[log.committed - 1];
-            handles[shard].save_committed(id)?;
+            handles[shard].save_commit_index(id)?;
             handles[shard].apply(id.index)
         }
-        Step::Truncate(shard, _) => {
-            handles[shard].truncate_after(log(shard).last().map(|id| id.index))
+        LogWorkloadStep::Truncate(shard, _) => {
+            handles[shard].truncate_after(log(shard).last_entry_id().map(|id| id.index))
         }
-        Step::Purge(shard, _) => handles[shard].purge(log(shard).purged.unwrap()),
-        Step::Reset(shard) => {
+        LogWorkloadStep::Purge(shard, _) => handles[shard].purge(log(shard).purged.unwrap()),
+        LogWorkloadStep::Reset(shard) => {
             let base = before.0[shard].entries[before.0[shard].committed - 1].0;
             let config = log(shard).config_after_entries(usize::MAX);
             let config = config
                 .map(|(index, config)| (log(shard).entries[index as usize].0, config.as_bytes()));
             handles[shard].reset(base, config)
         }
-        Step::Sync => store.sync(),
-        Step::Checkpoint => store.checkpoint(),
-        Step::Compact => store.compact().map(drop),
+        LogWorkloadStep::Sync => store.sync(),
+        LogWorkloadStep::Checkpoint => store.checkpoint(),
+        LogWorkloadStep::Compact => store.compact().map(drop),
     }
 }
 
-fn run(disk: &SimDisk, states: &[Logs], steps: &[Step]) -> Progress {
+fn run(disk: &SimDisk, states: &[ShardLogModels], steps: &[LogWorkloadStep]) -> Progress {
     let mut progress = Progress::default();
     let Some((store, handles)) = unless_crashed(disk, open(disk)) else { return progress };
     for (number, step) in steps.iter().enumerate() {
         progress.begun = number + 1;
         let done = perform(&store, &handles, step, &states[number], &states[number + 1]);
         let Some(()) = unless_crashed(disk, done) else { return progress };
-        if matches!(step, Step::Sync | Step::Checkpoint) {
+        if matches!(step, LogWorkloadStep::Sync | LogWorkloadStep::Checkpoint) {
             progress.synced = number + 1;
         }
     }
@@ -113,14 +113,19 @@ fn unless_crashed<T>(disk: &SimDisk, outcome: Result<T, Error>) -> Option<T> {
 
 /// Returns whether the recovered store matches the model `states` of both logs, with no more
 /// entries committed than in `at_most`.
-fn matches_model(store: &KvStore, handles: &Handles, states: &Logs, at_most: &Logs) -> bool {
+fn matches_model(
+    store: &KvStore,
+    handles: &Handles,
+    states: &ShardLogModels,
+    at_most: &ShardLogModels,
+) -> bool {
     let mut expected = vec![Map::new()];
     for shard in SHARDS {
         let found = &handles[&shard];
         let log = states.0.get(&shard).cloned().unwrap_or_default();
         let state = found.state().unwrap();
         let vote = (log.term > 0).then(|| log.term.to_le_bytes().to_vec());
-        if state.vote != vote || state.purged != log.purged || state.last != log.last() {
+        if state.vote != vote || state.purged != log.purged || state.last != log.last_entry_id() {
             return false;
         }
         let entries = found.read(EntryIndex(0)..EntryIndex(u64::MAX), u64::MAX).unwrap();
@@ -169,7 +174,7 @@ fn contents(store: &KvStore) -> Map {
     store.iter().map(|entry| entry.unwrap()).map(|e| (text(e.key), text(e.value))).collect()
 }
 
-fn check(image: &SimDisk, states: &[Logs], progress: Progress) {
+fn check(image: &SimDisk, states: &[ShardLogModels], progress: Progress) {
     let disk = image.crashed_image(CrashPlan::KillProcess);
     let (store, handles) = open(&disk).unwrap();
     let allowed = progress.synced..=progress.begun;
@@ -186,12 +191,12 @@ fn check(image: &SimDisk, states: &[Logs], progress: Progress) {
             states[progress.synced]
                 .0
                 .values()
-                .map(|l| (l.term, l.purged, l.last(), l.committed))
+                .map(|l| (l.term, l.purged, l.last_entry_id(), l.committed))
                 .collect::<Vec<_>>(),
             states[progress.begun]
                 .0
                 .values()
-                .map(|l| (l.term, l.purged, l.last(), l.committed))
+                .map(|l| (l.term, l.purged, l.last_entry_id(), l.committed))
                 .collect::<Vec<_>>()
         );
     };
@@ -220,21 +225,22 @@ fn check(image: &SimDisk, states: &[Logs], progress: Progress) {
     }
     for shard in SHARDS {
         let log = states[steps].0.get(&shard).cloned().unwrap_or_default();
-        assert_eq!(handles[&shard].state().unwrap().last, log.last());
+        assert_eq!(handles[&shard].state().unwrap().last, log.last_entry_id());
     }
 }
 
 /// Returns whether `later` has committed more entries than the recovered state, in which case the
 /// index may be ahead of the log.
-fn is_overtaken(found: &Logs, later: &Logs) -> bool {
-    let committed = |logs: &Logs| SHARDS.map(|shard| logs.0.get(&shard).map_or(0, |l| l.committed));
+fn is_overtaken(found: &ShardLogModels, later: &ShardLogModels) -> bool {
+    let committed =
+        |logs: &ShardLogModels| SHARDS.map(|shard| logs.0.get(&shard).map_or(0, |l| l.committed));
     committed(found) != committed(later)
 }
 
 #[test]
 fn every_crash_leaves_a_prefix_of_what_was_done() {
     let steps = workload();
-    let mut states = vec![Logs::default()];
+    let mut states = vec![ShardLogModels::default()];
     for step in &steps {
         let mut next = states[states.len() - 1].clone();
         next.apply(step);

@@ -7,13 +7,13 @@ use aryavarth::{EntryId, EntryIndex, Term};
 pub type Map = BTreeMap<String, String>;
 
 /// The writes of a log entry: each key with its new value, or `None` for a removal.
-pub type Effects = Vec<(&'static str, Option<String>)>;
+pub type EntryWrites = Vec<(&'static str, Option<String>)>;
 
 /// One workload operation on a shard's log or on the whole store.
 #[derive(Clone, Debug)]
-pub enum Step {
+pub enum LogWorkloadStep {
     /// Appends an entry that sets or removes keys.
-    Append(u16, Effects),
+    Append(u16, EntryWrites),
     /// Appends a configuration entry and commits it.
     Config(u16, &'static str),
     /// Starts a new term by saving a vote.
@@ -33,10 +33,10 @@ pub enum Step {
 
 /// The expected state of one replicated log.
 #[derive(Clone, Debug, Default)]
-pub struct Log {
+pub struct LogModel {
     pub term: u64,
     /// Every entry and its writes, including entries that have been purged.
-    pub entries: Vec<(EntryId, Effects)>,
+    pub entries: Vec<(EntryId, EntryWrites)>,
     pub purged: Option<EntryId>,
     /// How many entries are committed.
     pub committed: usize,
@@ -44,8 +44,8 @@ pub struct Log {
     pub configs: Vec<(u64, &'static str)>,
 }
 
-impl Log {
-    pub fn last(&self) -> Option<EntryId> {
+impl LogModel {
+    pub fn last_entry_id(&self) -> Option<EntryId> {
         self.entries.last().map(|(id, _)| *id)
     }
 
@@ -74,110 +74,113 @@ impl Log {
 
 /// The expected state of all replicated logs, keyed by shard.
 #[derive(Clone, Debug, Default)]
-pub struct Logs(pub BTreeMap<u16, Log>);
+pub struct ShardLogModels(pub BTreeMap<u16, LogModel>);
 
-impl Logs {
-    pub fn apply(&mut self, step: &Step) {
+impl ShardLogModels {
+    pub fn apply(&mut self, step: &LogWorkloadStep) {
         match step {
-            Step::Append(shard, effects) => self.append(*shard, effects.clone()),
-            Step::Config(shard, config) => {
+            LogWorkloadStep::Append(shard, effects) => self.append(*shard, effects.clone()),
+            LogWorkloadStep::Config(shard, config) => {
                 self.append(*shard, Vec::new());
                 let log = self.log_mut(*shard);
                 log.configs.push((log.entries.len() as u64 - 1, config));
                 log.committed = log.entries.len();
             }
-            Step::Vote(shard) => self.log_mut(*shard).term += 1,
-            Step::Commit(shard, behind) => {
+            LogWorkloadStep::Vote(shard) => self.log_mut(*shard).term += 1,
+            LogWorkloadStep::Commit(shard, behind) => {
                 let log = self.log_mut(*shard);
                 log.committed = log.committed.max(log.entries.len() - *behind as usize);
             }
-            Step::Truncate(shard, count) => {
+            LogWorkloadStep::Truncate(shard, count) => {
                 let log = self.log_mut(*shard);
                 log.entries.truncate(log.entries.len() - *count as usize);
                 assert!(log.committed <= log.entries.len(), "the workload is a possible one");
             }
-            Step::Purge(shard, kept) => {
+            LogWorkloadStep::Purge(shard, kept) => {
                 let log = self.log_mut(*shard);
                 log.purged = Some(log.entries[log.committed - 1 - *kept as usize].0);
             }
-            Step::Reset(shard) => {
+            LogWorkloadStep::Reset(shard) => {
                 let log = self.log_mut(*shard);
                 log.entries.truncate(log.committed);
-                log.purged = log.last();
+                log.purged = log.last_entry_id();
             }
-            Step::Sync | Step::Checkpoint | Step::Compact => {}
+            LogWorkloadStep::Sync | LogWorkloadStep::Checkpoint | LogWorkloadStep::Compact => {}
         }
     }
 
-    fn append(&mut self, shard: u16, effects: Effects) {
+    fn append(&mut self, shard: u16, effects: EntryWrites) {
         let log = self.log_mut(shard);
         let index = EntryIndex(log.entries.len() as u64);
         log.entries.push((EntryId { term: Term(log.term), index }, effects));
     }
 
-    pub fn log_mut(&mut self, shard: u16) -> &mut Log {
+    pub fn log_mut(&mut self, shard: u16) -> &mut LogModel {
         self.0.entry(shard).or_default()
     }
 }
 
-fn set(shard: u16, key: &'static str, value: impl Into<String>) -> Step {
-    Step::Append(shard, vec![(key, Some(value.into()))])
+fn set(shard: u16, key: &'static str, value: impl Into<String>) -> LogWorkloadStep {
+    LogWorkloadStep::Append(shard, vec![(key, Some(value.into()))])
 }
 
 /// Returns a workload that uses every operation on two shards and writes enough data for several
 /// segments.
-pub fn workload() -> Vec<Step> {
+pub fn workload() -> Vec<LogWorkloadStep> {
     let long = |letter: &str| letter.repeat(700);
     let mut steps = vec![
-        Step::Vote(1),
-        Step::Config(1, "one"),
-        Step::Vote(2),
+        LogWorkloadStep::Vote(1),
+        LogWorkloadStep::Config(1, "one"),
+        LogWorkloadStep::Vote(2),
         set(1, "a", "1"),
         set(2, "x", "1"),
-        Step::Sync,
-        Step::Commit(1, 0),
-        Step::Append(1, vec![("a", None), ("b", Some("2".into())), ("c", Some("2".into()))]),
-        Step::Commit(2, 0),
+        LogWorkloadStep::Sync,
+        LogWorkloadStep::Commit(1, 0),
+        LogWorkloadStep::Append(
+            1,
+            vec![("a", None), ("b", Some("2".into())), ("c", Some("2".into()))],
+        ),
+        LogWorkloadStep::Commit(2, 0),
         set(2, "y", long("y")),
         set(1, "b", "lost"),
-        Step::Append(1, vec![("c", None)]),
-        Step::Sync,
-        Step::Truncate(1, 2),
-        Step::Vote(1),
-        Step::Sync,
+        LogWorkloadStep::Append(1, vec![("c", None)]),
+        LogWorkloadStep::Sync,
+        LogWorkloadStep::Truncate(1, 2),
+        LogWorkloadStep::Vote(1),
+        LogWorkloadStep::Sync,
         set(1, "b", "3"),
-        Step::Commit(1, 0),
-        Step::Append(2, vec![("x", None)]),
-        Step::Checkpoint,
+        LogWorkloadStep::Commit(1, 0),
+        LogWorkloadStep::Append(2, vec![("x", None)]),
+        LogWorkloadStep::Checkpoint,
     ];
     for round in 0..4 {
         steps.push(set(1, "f", long("f")));
         steps.push(set(2, "g", long("g")));
         steps.push(set(1, "h", format!("{round}")));
-        steps.push(Step::Commit(1, u64::from(round % 2 == 0)));
-        steps.push(Step::Sync);
+        steps.push(LogWorkloadStep::Commit(1, u64::from(round % 2 == 0)));
+        steps.push(LogWorkloadStep::Sync);
     }
     steps.extend([
-        Step::Commit(2, 1),
-        Step::Purge(1, 1),
-        Step::Purge(2, 0),
-        Step::Sync,
-        Step::Compact,
+        LogWorkloadStep::Commit(2, 1),
+        LogWorkloadStep::Purge(1, 1),
+        LogWorkloadStep::Purge(2, 0),
+        LogWorkloadStep::Sync,
+        LogWorkloadStep::Compact,
         set(2, "z", "9"),
-        Step::Checkpoint,
-        Step::Commit(2, 0),
-        Step::Append(2, vec![("g", None), ("y", None)]),
-        Step::Reset(1),
+        LogWorkloadStep::Checkpoint,
+        LogWorkloadStep::Commit(2, 0),
+        LogWorkloadStep::Append(2, vec![("g", None), ("y", None)]),
+        LogWorkloadStep::Reset(1),
         set(1, "a", "after"),
-        Step::Sync,
-        Step::Commit(1, 0),
-        Step::Commit(2, 0),
-        Step::Purge(2, 0),
+        LogWorkloadStep::Sync,
+        LogWorkloadStep::Commit(1, 0),
+        LogWorkloadStep::Commit(2, 0),
+        LogWorkloadStep::Purge(2, 0),
         set(2, "x", "again"),
-        Step::Sync,
-        Step::Compact,
-        Step::Truncate(2, 1),
-        Step::Config(2, "two"),
+        LogWorkloadStep::Sync,
+        LogWorkloadStep::Compact,
+        LogWorkloadStep::Truncate(2, 1),
+        LogWorkloadStep::Config(2, "two"),
     ]);
     steps
 }

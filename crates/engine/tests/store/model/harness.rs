@@ -91,7 +91,7 @@ impl Harness {
     }
 
     /// Applies an operation to the store and the model, and asserts that they agree.
-    pub fn perform(&mut self, operation: &Operation) {
+    pub fn apply_and_check(&mut self, operation: &Operation) {
         self.now = self.store.now();
         if let TestDisk::Simulated(disk) = &self.machine
             && self.setup.memory_budget < u64::MAX
@@ -161,14 +161,14 @@ impl Harness {
             Operation::Backup => self.backup(),
             Operation::TakeSnapshot => {
                 let keyspaces = std::array::from_fn(|number| keyspace(&self.store, number));
-                self.snapshots.take(&self.store, keyspaces, &self.reference, self.now);
+                self.snapshots.take_snapshot(&self.store, keyspaces, &self.reference, self.now);
             }
             Operation::ReadSnapshots => self.snapshots.assert_unchanged(),
             Operation::Sync => self.store.sync().unwrap(),
             Operation::Verify => self.verify(),
             Operation::Wait(millis) => self.wait(*millis),
             Operation::UseKeyspace(number) => {
-                self.reference.select(*number);
+                self.reference.select_keyspace(*number);
                 self.compare();
             }
             Operation::Clear => {
@@ -347,15 +347,15 @@ impl Harness {
                 BatchOperation::Remove(key) => {
                     self.reference.remove(&key.bytes());
                 }
-                BatchOperation::InKeyspace(number) => self.reference.select(*number),
+                BatchOperation::InKeyspace(number) => self.reference.select_keyspace(*number),
             }
         }
-        self.reference.select(current);
+        self.reference.select_keyspace(current);
     }
 
     fn wait(&mut self, millis: u64) {
         if let TestDisk::Simulated(disk) = &self.machine {
-            disk.advance(Duration::from_millis(millis));
+            disk.advance_clocks(Duration::from_millis(millis));
             self.now = self.store.now();
             self.compare();
         }
@@ -474,7 +474,7 @@ impl Harness {
         let stats = self.store.stats();
         assert!(stats.stale_bytes <= stats.log_bytes, "{stats:?}");
         if self.setup.maintenance == Maintenance::Manual
-            && let Some(entries) = self.reference.counted_entries()
+            && let Some(entries) = self.reference.entries_for_size_check()
         {
             let plain = |entry: &Entry| (28 + entry.key.len() + entry.value.len()) as u64;
             let bytes = match stats.compressed_bytes {
@@ -510,12 +510,13 @@ impl Harness {
             }
             ControlFlow::Continue(())
         };
-        aryavarth::read_log(directory, &Options::tiny().disk(copy.disk()), count).unwrap();
+        aryavarth::read_log(directory, &Options::tiny_for_tests().disk(copy.disk()), count)
+            .unwrap();
         dictionaries + entries.map(|entry| lengths[&entry.version]).sum::<u64>()
     }
 
     /// Returns whether any segment contains compressed values.
-    pub fn has_compressed(&self) -> bool {
+    pub fn has_compressed_values(&self) -> bool {
         self.store.stats().compressed_bytes > 0
     }
 
@@ -581,14 +582,14 @@ fn keyspace(store: &KvStore, number: usize) -> Keyspace {
 }
 
 fn open(machine: &TestDisk, setup: StoreSetup, directory: &Path) -> KvStore {
-    let options = Options::tiny()
+    let options = Options::tiny_for_tests()
         .durability(setup.durability)
         .maintenance(setup.maintenance)
         .segment_size(setup.segment_size)
         .memory_budget(setup.memory_budget)
         .compression(setup.compression)
         .disk(machine.disk());
-    let options = if setup.collides { options.colliding_hashes() } else { options };
+    let options = if setup.collides { options.with_colliding_hashes() } else { options };
     KvStore::open_with(directory, options).unwrap()
 }
 

@@ -163,7 +163,7 @@ fn parts() -> impl Strategy<Value = Vec<BatchOperation>> {
 }
 
 /// Returns a strategy that generates any operation.
-pub fn operation() -> impl Strategy<Value = Operation> {
+pub fn operation_strategy() -> impl Strategy<Value = Operation> {
     prop_oneof![
         30 => (key(), value()).prop_map(|(key, value)| Operation::Set(key, value)),
         10 => (key(), value(), condition(), expiry())
@@ -200,7 +200,7 @@ pub fn operation() -> impl Strategy<Value = Operation> {
 
 /// Returns a strategy for the operations after which the model can still predict the live records
 /// exactly. Most values are long enough to be compressed.
-pub fn countable_operation() -> impl Strategy<Value = Operation> {
+pub fn known_size_operation_strategy() -> impl Strategy<Value = Operation> {
     let long = (any::<u8>(), 300..1000usize).prop_map(|(fill, length)| Value { fill, length });
     let value = prop_oneof![4 => long, 1 => value()];
     prop_oneof![

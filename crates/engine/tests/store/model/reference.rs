@@ -27,7 +27,7 @@ impl ReferenceStore {
     }
 
     /// Selects the keyspace for the following operations.
-    pub fn select(&mut self, keyspace: usize) {
+    pub fn select_keyspace(&mut self, keyspace: usize) {
         self.current = keyspace;
     }
 
@@ -108,7 +108,7 @@ impl ReferenceStore {
 
     /// Returns all entries that the store's live-byte count should cover, or `None` if the model
     /// cannot predict that count exactly.
-    pub fn counted_entries(&self) -> Option<impl Iterator<Item = &Entry>> {
+    pub fn entries_for_size_check(&self) -> Option<impl Iterator<Item = &Entry>> {
         (!self.is_size_unknown).then(|| self.keyspaces.iter().flat_map(BTreeMap::values))
     }
 }

@@ -22,7 +22,7 @@ struct Taken {
 
 impl Snapshots {
     /// Takes a new snapshot, dropping an earlier one if there are too many.
-    pub fn take(
+    pub fn take_snapshot(
         &mut self,
         store: &KvStore,
         keyspaces: [Keyspace; KEYSPACES.len()],
@@ -60,7 +60,7 @@ impl Taken {
     fn compare(&self) {
         let mut reference = self.reference.clone();
         for (number, keyspace) in self.keyspaces.iter().enumerate() {
-            reference.select(number);
+            reference.select_keyspace(number);
             let live = reference.live_entries(self.now);
             let entries = self.snapshot.iter(keyspace).map(Result::unwrap);
             let mut entries: Vec<_> = entries.collect();

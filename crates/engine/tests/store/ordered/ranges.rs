@@ -122,7 +122,7 @@ fn both_ends_of_a_range_meet_while_keys_change() {
     let busy_turns: [fn(usize) -> bool; 3] = [|_| false, |_| true, |turn| turn / 50 % 2 == 1];
     for is_busy in busy_turns {
         let directory = tempfile::tempdir().unwrap();
-        let options = Options::tiny().segment_size(16 << 10).durability(Durability::Os);
+        let options = Options::tiny_for_tests().segment_size(16 << 10).durability(Durability::Os);
         let store = KvStore::open_with(directory.path(), options).unwrap();
         let events = ordered(&store);
         let set = |at, turn: usize| events.set(key(at), format!("{} {turn}", key(at))).unwrap();
@@ -160,7 +160,7 @@ fn a_range_has_records_of_all_kinds() {
     /// The keys to corrupt, whose values are 12, 600, 80,000 and 5000 bytes long.
     const CORRUPT: [usize; 4] = [41, 62, 83, 104];
     let directory = tempfile::tempdir().unwrap();
-    let options = Options::tiny().segment_size(256 << 10).durability(Durability::Os);
+    let options = Options::tiny_for_tests().segment_size(256 << 10).durability(Durability::Os);
     let store = KvStore::open_with(directory.path(), options).unwrap();
     let events = ordered(&store);
     let value = |at: usize| {
@@ -201,7 +201,7 @@ fn a_range_has_records_of_all_kinds() {
 #[test]
 fn a_range_over_a_truncated_file_has_the_entries_before_its_end() {
     let directory = tempfile::tempdir().unwrap();
-    let options = Options::tiny().segment_size(64 << 10).durability(Durability::Os);
+    let options = Options::tiny_for_tests().segment_size(64 << 10).durability(Durability::Os);
     let store = KvStore::open_with(directory.path(), options).unwrap();
     let events = ordered(&store);
     (0..500).for_each(|at| events.set(key(at), [7; 40]).unwrap());
@@ -247,7 +247,8 @@ fn a_view_lists_the_records_of_a_range() {
 #[test]
 fn a_short_range_is_read_atomically() {
     const ACCOUNTS: usize = 12;
-    let options = Options::tiny().durability(Durability::Os).disk(Arc::new(SimDisk::new()));
+    let options =
+        Options::tiny_for_tests().durability(Durability::Os).disk(Arc::new(SimDisk::new()));
     let store = KvStore::open_with("/store", options).unwrap();
     let accounts = ordered(&store);
     let money = |entry: Entry| u64::from_le_bytes(entry.value.try_into().unwrap());

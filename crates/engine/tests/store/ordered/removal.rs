@@ -81,7 +81,7 @@ fn a_transaction_removes_a_range() {
         tx.set(&store, "removed", removed.to_string())?;
         tx.set(&events, key(15), "new")?;
         if runs == 1 {
-            crate::transactions::on_other_thread(|| events.set(key(19) + "x", "in the way"))?;
+            crate::transactions::run_on_other_thread(|| events.set(key(19) + "x", "in the way"))?;
         }
         Ok::<_, Error>(removed)
     });

@@ -5,7 +5,7 @@ use std::sync::mpsc;
 
 use aryavarth::{Keyspace, KvStore, Result, WriteBatch};
 
-use super::on_other_thread;
+use super::run_on_other_thread;
 
 #[test]
 fn a_run_does_not_see_half_of_a_batch_that_was_in_flight() -> Result<()> {
@@ -28,7 +28,7 @@ fn a_run_does_not_see_half_of_a_batch_that_was_in_flight() -> Result<()> {
         store.transaction(|tx| {
             let Some(row) = tx.get(&store, "pointer")? else { return Ok(()) };
             resume.send(()).unwrap();
-            on_other_thread(|| remove_both(&store))?;
+            run_on_other_thread(|| remove_both(&store))?;
             tx.contains(&store, row).map(|exists| assert!(exists))
         })?;
     }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use aryavarth::disk::sim::SimDisk;
 use aryavarth::{Error, Keyspace, KvStore, Options, Result};
 
-use super::on_other_thread;
+use super::run_on_other_thread;
 
 #[test]
 fn a_range_conflicts_only_as_far_as_it_was_read() {
@@ -38,7 +38,7 @@ fn a_range_conflicts_only_as_far_as_it_was_read() {
                 range.by_ref().take(forward).for_each(drop);
                 range.rev().take(backward).for_each(drop);
                 if runs == 1 {
-                    on_other_thread(|| keys.set(written.to_string(), ""))?;
+                    run_on_other_thread(|| keys.set(written.to_string(), ""))?;
                 }
                 Ok(())
             });
@@ -119,7 +119,7 @@ fn each_of_many_rows_gets_the_number_after_the_last_one() {
 fn draining_a_queue_does_not_read_the_removed_keys_again_and_again() {
     let reads = |count: u32, jobs_per_range: u32| {
         let disk = SimDisk::new();
-        let options = Options::tiny().disk(Arc::new(disk.clone()));
+        let options = Options::tiny_for_tests().disk(Arc::new(disk.clone()));
         let store = KvStore::open_with("/store", options).unwrap();
         let jobs = store.keyspace("jobs", Keyspace::ordered()).unwrap();
         (0..count).for_each(|key| jobs.set(key.to_be_bytes(), "").unwrap());

@@ -9,7 +9,7 @@ use std::time::Duration;
 use aryavarth::disk::sim::SimDisk;
 use aryavarth::{Error, Expected, Keyspace, KvStore, Options, Result, Transaction, WriteBatch};
 
-use super::{number, on_other_thread, with_stores};
+use super::{number, run_on_other_thread, with_stores};
 
 type Write = fn(&KvStore, &Keyspace) -> Result<()>;
 
@@ -33,7 +33,7 @@ const WRITES: &[Write] = &[
 ];
 
 fn simulated(disk: &SimDisk) -> KvStore {
-    KvStore::open_with("/store", Options::tiny().disk(Arc::new(disk.clone()))).unwrap()
+    KvStore::open_with("/store", Options::tiny_for_tests().disk(Arc::new(disk.clone()))).unwrap()
 }
 
 #[test]
@@ -67,7 +67,7 @@ fn each_kind_of_write_waits_for_a_turn() {
                     runs += 1;
                     tx.get(&keys, "a")?;
                     if runs < 4 {
-                        on_other_thread(|| keys.set("a", ""))?;
+                        run_on_other_thread(|| keys.set("a", ""))?;
                     } else if runs == 4 {
                         scope.spawn(|| write(store, &keys).unwrap());
                         std::thread::sleep(Duration::from_millis(20));
@@ -126,7 +126,7 @@ fn keys_that_expire_all_the_time_do_not_starve_a_transaction() {
     }
     let seen = store.transaction(|tx| {
         let seen = tx.iter_prefix(&store, "")?.count();
-        disk.advance(Duration::from_millis(100));
+        disk.advance_clocks(Duration::from_millis(100));
         tx.set(&store, "done", "").map(|()| seen)
     });
     assert_eq!(seen.unwrap(), 16);
@@ -149,8 +149,10 @@ fn a_lease_that_expires_during_a_turn_is_a_conflict() -> Result<()> {
                 return Ok(());
             }
             match runs {
-                ..4 => _ = on_other_thread(|| store.expire_in("lease", Duration::from_secs(1)))?,
-                _ => disk.advance(Duration::from_secs(2)),
+                ..4 => {
+                    _ = run_on_other_thread(|| store.expire_in("lease", Duration::from_secs(1)))?
+                }
+                _ => disk.advance_clocks(Duration::from_secs(2)),
             }
             tx.set(&store, "result", "")
         })?;
@@ -168,7 +170,7 @@ fn a_transaction_that_waits_for_a_conflicting_writer_gives_up() {
         // Clearing the keyspace must cause a conflict too, even though it appends nothing to the
         // log.
         let is_there = tx.contains(&store, "a")?;
-        on_other_thread(|| if is_there { store.clear() } else { store.set("a", "") })?;
+        run_on_other_thread(|| if is_there { store.clear() } else { store.set("a", "") })?;
         tx.set(&store, "b", "")
     });
     assert!(matches!(endless, Err(Error::Conflict)));
@@ -184,7 +186,7 @@ fn a_thread_can_write_after_a_panic_in_its_turn() {
             runs += 1;
             assert!(runs < 4, "planted");
             tx.get(&store, "a")?;
-            on_other_thread(|| store.set("a", ""))?;
+            run_on_other_thread(|| store.set("a", ""))?;
             tx.set(&store, "b", "")
         })
     }));
@@ -223,7 +225,7 @@ fn an_update_writes_before_the_writers_that_have_waited_for_its_turn() {
             store.update("a", |_| {
                 runs += 1;
                 if runs < 9 {
-                    on_other_thread(|| store.set("a", "")).unwrap();
+                    run_on_other_thread(|| store.set("a", "")).unwrap();
                 } else if runs == 9 {
                     (0..8).for_each(|_| _ = scope.spawn(|| store.set("a", "").unwrap()));
                     std::thread::sleep(Duration::from_millis(5));
@@ -242,7 +244,7 @@ fn an_update_that_waits_for_a_conflicting_writer_gives_up() {
     let endless = store.update("a", |_| {
         runs += 1;
         assert!(runs <= 8 + 3);
-        on_other_thread(|| store.set("a", "")).unwrap();
+        run_on_other_thread(|| store.set("a", "")).unwrap();
         Some("updated")
     });
     assert!(matches!(endless, Err(Error::Conflict)));

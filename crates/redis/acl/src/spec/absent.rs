@@ -58,11 +58,11 @@ const MODULES: &str = "_ft. bf. cf. cms. ft. json. search. tdigest. timeseries. 
 
 /// Returns whether an ACL rule names a command that only Redis or Valkey implement, such as `vadd`
 /// or `script|debug`. Such a rule is accepted but has no effect.
-pub fn names_unsupported_command(rule: &[u8], commands: CommandList) -> bool {
+pub fn refers_to_unsupported_command(rule: &[u8], commands: CommandList) -> bool {
     let rule = rule.to_ascii_lowercase();
     let command = rule.split(|byte| *byte == b'|').next().unwrap_or_default();
     let words = |text: &'static str| text.split(' ').map(str::as_bytes);
-    missing_feature(command).is_some()
+    missing_feature_for_command(command).is_some()
         || words(OTHERS).any(|name| name == rule || name == command)
         || words(MODULES)
             .any(|prefix| command.starts_with(prefix) && commands.find(command).is_none())
@@ -70,7 +70,7 @@ pub fn names_unsupported_command(rule: &[u8], commands: CommandList) -> bool {
 
 /// Returns the missing feature that a Redis command needs, or `None` if the command is implemented
 /// here or unknown to Redis as well.
-pub fn missing_feature(name: &[u8]) -> Option<&'static str> {
+pub fn missing_feature_for_command(name: &[u8]) -> Option<&'static str> {
     let mut kinds = KINDS.iter();
     let has =
         |names: &str| names.split(' ').any(|other| other.as_bytes().eq_ignore_ascii_case(name));
@@ -83,10 +83,12 @@ mod tests {
 
     #[test]
     fn names_what_is_missing() {
-        assert_eq!(missing_feature(b"VADD"), Some("vector sets"));
-        assert!(missing_feature(b"FailOver").is_some_and(|kind| kind.contains("REPLICAOF")));
-        assert_eq!(missing_feature(b"CF.ADD"), Some("Cuckoo filters"));
-        assert_eq!(missing_feature(b"get"), None);
-        assert_eq!(missing_feature(b"nothing"), None);
+        assert_eq!(missing_feature_for_command(b"VADD"), Some("vector sets"));
+        assert!(
+            missing_feature_for_command(b"FailOver").is_some_and(|kind| kind.contains("REPLICAOF"))
+        );
+        assert_eq!(missing_feature_for_command(b"CF.ADD"), Some("Cuckoo filters"));
+        assert_eq!(missing_feature_for_command(b"get"), None);
+        assert_eq!(missing_feature_for_command(b"nothing"), None);
     }
 }

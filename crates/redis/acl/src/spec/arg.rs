@@ -94,7 +94,7 @@ impl ArgumentKind {
     }
 
     /// Returns the nested arguments of a `OneOf` or `Block`, or an empty slice for other types.
-    pub const fn parts(self) -> &'static [Argument] {
+    pub const fn nested_arguments(self) -> &'static [Argument] {
         match self {
             ArgumentKind::OneOf(parts) | ArgumentKind::Block(parts) => parts,
             _ => &[],
@@ -164,7 +164,8 @@ impl Argument {
 impl fmt::Display for Argument {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ArgumentFlags { optional, multiple, multiple_token } = self.flags;
-        let parts: Vec<String> = self.kind.parts().iter().map(Argument::to_string).collect();
+        let parts: Vec<String> =
+            self.kind.nested_arguments().iter().map(Argument::to_string).collect();
         let is_alone_in_brackets = optional && !multiple && self.token.is_none();
         let value = match self.kind {
             ArgumentKind::PureToken => String::new(),

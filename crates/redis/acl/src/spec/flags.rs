@@ -42,7 +42,7 @@ macro_rules! named_bits {
             }
 
             /// Looks up a member by name, ignoring case.
-            pub fn named(name: &[u8]) -> Option<$name> {
+            pub fn from_name(name: &[u8]) -> Option<$name> {
                 let mut all = Self::NAMES.iter();
                 let found = all.find(|(text, _)| text.as_bytes().eq_ignore_ascii_case(name));
                 found.map(|(_, bit)| *bit)

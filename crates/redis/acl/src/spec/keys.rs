@@ -170,7 +170,7 @@ impl CommandSpec {
     /// Returns the indexes of the arguments that are keys or shard channels, without allocating.
     /// For a malformed request, it yields only the keys that can be identified with certainty.
     #[inline]
-    pub fn keys<'a, A: Arguments + ?Sized>(
+    pub fn key_indexes<'a, A: Arguments + ?Sized>(
         &'a self,
         arguments: &'a A,
     ) -> impl Iterator<Item = usize> {
@@ -191,10 +191,10 @@ impl CommandSpec {
         })
     }
 
-    /// Like [`keys`](CommandSpec::keys), but returns the keys themselves instead of their indexes.
+    /// Like [`key_indexes`](CommandSpec::key_indexes), but returns the keys themselves instead of their indexes.
     #[inline]
     pub fn key_names<'a, 'r>(&'a self, args: &'a Args<'r>) -> impl Iterator<Item = &'r [u8]> {
-        self.keys(args).filter_map(|key| args.get(key))
+        self.key_indexes(args).filter_map(|key| args.get(key))
     }
 
     /// Returns all keys of the request if the command may write, and no keys otherwise.

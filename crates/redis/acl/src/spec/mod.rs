@@ -20,7 +20,7 @@ mod list;
 mod properties;
 mod special;
 
-pub use self::properties::{Properties, RunsOn};
+pub use self::properties::{CommandProperties, ExecutingNode};
 pub use self::special::SpecialCommand;
 use aryavarth::SpaceClaim;
 use aryavarth_resp::{Args, Arguments};
@@ -40,8 +40,8 @@ pub struct CommandSpec {
     /// The command's id, assigned by the registry.
     pub id: CommandId,
     pub special: SpecialCommand,
-    pub properties: Properties,
-    pub runs_on: RunsOn,
+    pub properties: CommandProperties,
+    pub runs_on: ExecutingNode,
     /// A predicate that identifies potentially slow requests, for commands whose running time
     /// depends on their arguments.
     pub may_take_long_if: Option<fn(Args<'_>) -> bool>,
@@ -145,8 +145,8 @@ impl CommandSpec {
         CommandSpec {
             id: CommandId::UNKNOWN,
             special: SpecialCommand::None,
-            properties: Properties::NONE,
-            runs_on: RunsOn::LeaderByDefault,
+            properties: CommandProperties::NONE,
+            runs_on: ExecutingNode::LeaderByDefault,
             may_take_long_if: None,
             name: last_word(full_name),
             full_name,
@@ -188,7 +188,7 @@ impl CommandSpec {
     /// Returns whether the command has `property`, either directly or inherited from its parent
     /// command.
     #[inline(always)]
-    pub const fn has(&self, property: Properties) -> bool {
+    pub const fn has_property(&self, property: CommandProperties) -> bool {
         self.properties.contains(property)
     }
 
@@ -246,7 +246,7 @@ impl CommandSpec {
     /// Returns whether the command changes the client's session, and must therefore run on the node
     /// that the client is connected to.
     pub fn changes_session(&self) -> bool {
-        self.has(Properties::CHANGES_SESSION)
+        self.has_property(CommandProperties::CHANGES_SESSION)
     }
 
     /// Returns whether the command may be forwarded to another node. That is the case if it
@@ -262,9 +262,9 @@ impl CommandSpec {
     /// Commands such as `ACL SETUSER` are rejected with the error reply to send.
     pub fn check_replayable(&self) -> Result<(), String> {
         let name = self.full_name;
-        let changes_data =
-            self.flags.contains(Flags::WRITE) && !self.has(Properties::MANAGES_CLUSTER);
-        if changes_data || self.has(Properties::REPLAYABLE) {
+        let changes_data = self.flags.contains(Flags::WRITE)
+            && !self.has_property(CommandProperties::MANAGES_CLUSTER);
+        if changes_data || self.has_property(CommandProperties::REPLAYABLE) {
             return Ok(());
         }
         Err(format!("NOPERM '{name}' changes no data, so a file or a source may not run it"))

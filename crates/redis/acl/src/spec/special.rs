@@ -3,7 +3,7 @@
 /// Identifies a command that the server has to recognize outside of its handler, for example to
 /// inspect its arguments.
 ///
-/// Behavior that several commands could share belongs in [`Properties`](super::Properties) instead.
+/// Behavior that several commands could share belongs in [`CommandProperties`](super::CommandProperties) instead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SpecialCommand {
     /// A command that needs no special handling.

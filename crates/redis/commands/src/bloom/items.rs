@@ -54,7 +54,7 @@ pub(super) fn mexists(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let found = find_all(cx, &args[1], args.starting_at(2))?;
-    reply.array(found.len());
+    reply.array_header(found.len());
     found.into_iter().for_each(|it| reply.boolean(it));
     Ok(())
 }
@@ -66,7 +66,7 @@ fn find_all(
     key: &[u8],
     items: Args<'_>,
 ) -> Result<Vec<bool>, CommandError> {
-    match cx.value::<Bloom>(key) {
+    match cx.open_module_value::<Bloom>(key) {
         Ok((Some(filter), mut value)) => {
             items.iter().map(|it| filter.contains(&mut value, it)).collect()
         }
@@ -82,7 +82,7 @@ fn insert_all(
     if_missing: Option<Parameters>,
     items: Args<'_>,
 ) -> Result<Vec<Insertion>, CommandError> {
-    let (found, mut value) = cx.value::<Bloom>(key)?;
+    let (found, mut value) = cx.open_module_value::<Bloom>(key)?;
     let (mut filter, created) = match found {
         Some(filter) => (filter, None),
         None => (Bloom::new(if_missing.ok_or(NOT_FOUND)?).ok_or(TOO_LARGE)?, if_missing),
@@ -93,14 +93,14 @@ fn insert_all(
         if outcome == Insertion::Full {
             // When replaying a command, do not report a full filter as an error. The primary
             // rejected the same item, so no data is lost.
-            outcomes.push(if value.is_replayed() { Insertion::Present } else { outcome });
+            outcomes.push(if value.is_replaying() { Insertion::Present } else { outcome });
             break;
         }
         outcomes.push(outcome);
     }
     if outcomes.contains(&Insertion::Added) {
         let added = items.iter().zip(&outcomes).filter(|(_, it)| **it == Insertion::Added);
-        value.save_with_description(&filter, "bf.add", || {
+        value.save_and_replicate_as(&filter, "bf.add", || {
             vec![added.fold(addition(key, created), |command, (item, _)| command.arg(item))]
         })?;
     }
@@ -118,7 +118,7 @@ fn addition(key: &[u8], created: Option<Parameters>) -> Command {
 }
 
 fn show(outcomes: Vec<Insertion>, reply: &mut Reply<'_>) {
-    reply.array(outcomes.len());
+    reply.array_header(outcomes.len());
     for outcome in outcomes {
         match is_new(outcome) {
             Ok(is_new) => reply.boolean(is_new),

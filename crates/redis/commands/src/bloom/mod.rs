@@ -5,7 +5,7 @@ mod items;
 mod options;
 mod whole;
 
-use aryavarth_acl::spec::Properties;
+use aryavarth_acl::spec::CommandProperties;
 use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_keyspace::error::CommandError;
 
@@ -32,7 +32,7 @@ const PER_BYTE: &str = "O(bytes of the piece)";
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("bf.reserve", whole::reserve)
-        .property(Properties::REPLICATES_AS_MODULE)
+        .property(CommandProperties::REPLICATES_AS_MODULE)
         .arity(-4)
         .flags("write denyoom")
         .key(1, "RW insert")
@@ -92,7 +92,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .docs("Reads the next piece of a filter, for BF.LOADCHUNK", "1.0.0", PER_BYTE)
         .arguments(&[arg::KEY, arg::integer("iterator")]),
     Command::new("bf.loadchunk", whole::loadchunk)
-        .property(Properties::REPLICATES_AS_MODULE)
+        .property(CommandProperties::REPLICATES_AS_MODULE)
         .arity(4)
         .flags("write denyoom")
         .key(1, "RW update")
@@ -102,7 +102,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 
 const fn adding(name: &'static str, run: Handler) -> Command {
     Command::new(name, run)
-        .property(Properties::REPLICATES_AS_MODULE)
+        .property(CommandProperties::REPLICATES_AS_MODULE)
         .flags("write denyoom")
         .key(1, "RW access update")
 }

@@ -25,10 +25,10 @@ pub(super) fn reserve(
 ) -> CommandResult {
     let key = &args[1];
     let it = options::of_reserve(args)?;
-    let (None, value) = cx.value::<Bloom>(key)? else {
+    let (None, value) = cx.open_module_value::<Bloom>(key)? else {
         return Err(CommandError::text("ERR item exists"));
     };
-    value.save_with_description(&Bloom::new(it).ok_or(TOO_LARGE)?, "bf.reserve", || {
+    value.save_and_replicate_as(&Bloom::new(it).ok_or(TOO_LARGE)?, "bf.reserve", || {
         let reserve =
             cmd("BF.RESERVE").arg(key).arg(format!("{:?}", it.error_rate)).number_arg(it.capacity);
         match it.may_grow || it.expansion == 0 {
@@ -46,7 +46,7 @@ pub(super) fn card(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let (filter, _) = cx.value::<Bloom>(&args[1])?;
+    let (filter, _) = cx.open_module_value::<Bloom>(&args[1])?;
     reply.integer(filter.map_or(0, |it| it.items().cast_signed()));
     Ok(())
 }
@@ -60,7 +60,7 @@ pub(super) fn info(
     if args.len() > 3 {
         return Err(CommandError::WrongArguments("bf.info"));
     }
-    let filter = cx.value::<Bloom>(&args[1])?.0.ok_or(NOT_FOUND)?;
+    let filter = cx.open_module_value::<Bloom>(&args[1])?.0.ok_or(NOT_FOUND)?;
     let mut figures = vec![
         ("CAPACITY", "Capacity", Some(filter.capacity().cast_signed())),
         ("SIZE", "Size", Some(filter.size_in_redis() as i64)),
@@ -72,13 +72,13 @@ pub(super) fn info(
     match figures[..] {
         [] => return Err(CommandError::text("Invalid information value")),
         [(.., number)] if reply.protocol() == Protocol::Two => {
-            reply.array(1);
+            reply.array_header(1);
             reply.integer_or_null(number);
         }
         _ => {
-            reply.map(figures.len());
+            reply.map_header(figures.len());
             for (_, name, number) in figures {
-                reply.simple(name);
+                reply.simple_string(name);
                 reply.integer_or_null(number);
             }
         }
@@ -92,20 +92,22 @@ pub(super) fn scandump(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let (Some(filter), mut value) = cx.value::<Bloom>(&args[1])? else { return Err(NOT_FOUND) };
+    let (Some(filter), mut value) = cx.open_module_value::<Bloom>(&args[1])? else {
+        return Err(NOT_FOUND);
+    };
     let cursor =
         parse_i64(&args[2]).ok_or(CommandError::text("Second argument must be numeric"))?;
     let rest = usize::try_from(cursor).ok().and_then(|it| filter.rest_of_layer(it.checked_sub(1)?));
     let (next, piece) = match rest {
         Some(rest) => {
             let length = rest.len().min(PIECE);
-            (rest.start + length + 1, value.bytes(rest.start, length)?)
+            (rest.start + length + 1, value.read_bytes(rest.start, length)?)
         }
         None if cursor == 0 => (1, filter.encode()),
         None => (0, Vec::new()),
     };
-    reply.array(2);
-    reply.count(next);
+    reply.array_header(2);
+    reply.unsigned_integer(next);
     reply.bulk(&piece);
     Ok(())
 }
@@ -122,17 +124,17 @@ pub(super) fn loadchunk(
     let piece = &args[3];
     let cursor =
         parse_i64(&args[2]).ok_or(CommandError::text("ERR Second argument must be numeric"))?;
-    match cx.value::<Bloom>(key)? {
+    match cx.open_module_value::<Bloom>(key)? {
         (Some(filter), mut value) => {
             let at = start_of_piece(&filter, cursor, piece.len())?;
             value.write(at, piece)?;
-            value.save_with_description(&filter, EVENT, || {
+            value.save_and_replicate_as(&filter, EVENT, || {
                 vec![Bloom::fill_command(key, at, piece)]
             })?;
         }
         (None, value) if cursor == 1 => {
             let filter = Bloom::decode(piece).ok_or(BAD_DATA)?;
-            value.save_with_description(&filter, EVENT, || {
+            value.save_and_replicate_as(&filter, EVENT, || {
                 vec![Bloom::create_command(key, piece)]
             })?;
         }

@@ -4,7 +4,7 @@ use aryavarth::UnixMillis;
 use aryavarth_acl::spec::arg;
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
-use aryavarth_keyspace::handles::key::OnExistingKey;
+use aryavarth_keyspace::handles::key::ExistingKeyPolicy;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_types::time_to_live::{self, ExpiryBase};
 
@@ -50,7 +50,7 @@ fn dump(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
 
 /// The parsed options of `RESTORE`.
 struct Options {
-    if_taken: OnExistingKey,
+    if_taken: ExistingKeyPolicy,
     base: ExpiryBase,
 }
 
@@ -69,14 +69,14 @@ fn restore(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
 }
 
 fn parse(args: Args<'_>) -> Result<Options, CommandError> {
-    let mut options = Options { if_taken: OnExistingKey::Keep, base: ExpiryBase::Now };
+    let mut options = Options { if_taken: ExistingKeyPolicy::Keep, base: ExpiryBase::Now };
     let mut idle = None;
     let mut frequency = None;
     let mut number = 4;
     while number < args.len() {
         let has_value = number + 1 < args.len();
         if args.matches_keyword(number, "REPLACE") {
-            options.if_taken = OnExistingKey::Replace;
+            options.if_taken = ExistingKeyPolicy::Replace;
         } else if args.matches_keyword(number, "ABSTTL") {
             options.base = ExpiryBase::Epoch;
         } else if args.matches_keyword(number, "IDLETIME") && has_value && frequency.is_none() {

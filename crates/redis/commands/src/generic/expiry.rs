@@ -128,13 +128,15 @@ fn set_deadline(cx: &mut Context<'_, '_>, key: &[u8], deadline: i64) -> Result<b
 
 /// `TTL key`
 fn ttl(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    show_expiry(cx, args, reply, |at, now| time_to_live::remaining(at, now, ExpiryUnit::Seconds))
+    show_expiry(cx, args, reply, |at, now| {
+        time_to_live::remaining_ttl(at, now, ExpiryUnit::Seconds)
+    })
 }
 
 /// `PTTL key`
 fn pttl(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     show_expiry(cx, args, reply, |at, now| {
-        time_to_live::remaining(at, now, ExpiryUnit::Milliseconds)
+        time_to_live::remaining_ttl(at, now, ExpiryUnit::Milliseconds)
     })
 }
 

@@ -11,11 +11,11 @@ use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("del", del)
-        .special(SpecialCommand::Delete)
+        .special_case(SpecialCommand::Delete)
         .only_removes()
         .arity(-2)
         .flags("write")
-        .keys_in(1, -1, 1, "RM delete")
+        .keys_in_range(1, -1, 1, "RM delete")
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
         .docs(
             "Removes keys of any type, and counts those that existed",
@@ -24,11 +24,11 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::KEYS]),
     Command::new("unlink", del)
-        .special(SpecialCommand::Delete)
+        .special_case(SpecialCommand::Delete)
         .only_removes()
         .arity(-2)
         .flags("write fast")
-        .keys_in(1, -1, 1, "RM delete")
+        .keys_in_range(1, -1, 1, "RM delete")
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
         .docs(
             "Works as DEL, which also frees space in the background",
@@ -40,7 +40,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .no_touch()
         .arity(-2)
         .flags("readonly fast")
-        .keys_in(1, -1, 1, "RO")
+        .keys_in_range(1, -1, 1, "RO")
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
         .docs("Counts how many of the named keys exist", "1.0.0", "O(N) for N keys")
         .arguments(&[arg::KEYS]),
@@ -66,7 +66,7 @@ fn del(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comma
                 existing.push(key);
             }
         }
-        cx.limits().check_removals(existing.iter().copied())?;
+        cx.batch_limits().check_removals(existing.iter().copied())?;
         keys = existing;
     }
     let mut removed = 0;
@@ -97,12 +97,12 @@ pub(crate) fn exists(
     for key in keys {
         exist.push(cx.exists(key)?);
     }
-    reply.count(places.into_iter().filter(|place| exist[*place]).count());
+    reply.unsigned_integer(places.into_iter().filter(|place| exist[*place]).count());
     Ok(())
 }
 
 /// `TYPE key`
 fn kind(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.simple(cx.key(&args[1]).value_type()?.map_or("none", ValueType::name));
+    reply.simple_string(cx.key(&args[1]).value_type()?.map_or("none", ValueType::name));
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! `TOUCH` and `OBJECT`. A key's idle time and access frequency are available only while the
 //! eviction policy tracks them.
 
-use aryavarth_acl::spec::{Properties, SpecialCommand, arg};
+use aryavarth_acl::spec::{CommandProperties, SpecialCommand, arg};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_keyspace::eviction::AccessTrackingMode;
@@ -13,10 +13,10 @@ use crate::help;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("touch", exists)
-        .property(Properties::ALWAYS_TOUCHES)
+        .property(CommandProperties::ALWAYS_TOUCHES)
         .arity(-2)
         .flags("readonly fast")
-        .keys_in(1, -1, 1, "RO")
+        .keys_in_range(1, -1, 1, "RO")
         .tips(&["request_policy:multi_shard", "response_policy:agg_sum"])
         .docs(
             "Marks keys as used for eviction, and counts those that exist",
@@ -43,7 +43,7 @@ const SUBCOMMANDS: &[Command] = &[
         "O(1)",
     ),
     Command::new("object|help", |cx, _, reply| help::reply_with_help(cx.spec, SUBCOMMANDS, reply))
-        .special(SpecialCommand::Help)
+        .special_case(SpecialCommand::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of OBJECT", "6.2.0", "O(1)"),

@@ -1,6 +1,6 @@
 //! `RANDOMKEY`, which selects a key uniformly at random.
 
-use aryavarth_acl::spec::{Properties, SpecialCommand};
+use aryavarth_acl::spec::{CommandProperties, SpecialCommand};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::CommandResult;
 use aryavarth_keyspace::handles::all_keys;
@@ -9,8 +9,8 @@ use aryavarth_resp::{Args, Reply};
 use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("randomkey", random_key)
-    .special(SpecialCommand::RandomKey)
-    .property(Properties::REPORTS)
+    .special_case(SpecialCommand::RandomKey)
+    .property(CommandProperties::ALLOWED_IN_CONSOLE)
     .arity(1)
     .flags("readonly")
     .keyspace_wide()

@@ -5,14 +5,14 @@ use crate::database;
 use aryavarth_acl::spec::{SpecialCommand, arg};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_keyspace::handles::key::OnExistingKey;
+use aryavarth_keyspace::handles::key::ExistingKeyPolicy;
 use aryavarth_resp::{Args, Reply};
 
 use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("rename", rename)
-        .special(SpecialCommand::Rename)
+        .special_case(SpecialCommand::Rename)
         .arity(3)
         .flags("write")
         .key(1, "RW access delete")
@@ -35,7 +35,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::KEY, arg::key("newkey", 1)]),
     Command::new("move", move_key)
-        .special(SpecialCommand::Move)
+        .special_case(SpecialCommand::Move)
         .arity(3)
         .flags("write fast")
         .key(1, "RW access update")
@@ -46,7 +46,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::KEY, arg::integer("db")]),
     Command::new("copy", copy)
-        .special(SpecialCommand::Copy)
+        .special_case(SpecialCommand::Copy)
         .arity(-3)
         .flags("write denyoom")
         .key(1, "RO access")
@@ -112,12 +112,12 @@ fn move_key(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
 fn copy(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let from = &args[1];
     let to = &args[2];
-    let mut if_taken = OnExistingKey::Keep;
+    let mut if_taken = ExistingKeyPolicy::Keep;
     let mut database = cx.database();
     let mut number = 3;
     while number < args.len() {
         if args.matches_keyword(number, "REPLACE") {
-            if_taken = OnExistingKey::Replace;
+            if_taken = ExistingKeyPolicy::Replace;
         } else if args.matches_keyword(number, "DB") && number + 1 < args.len() {
             number += 1;
             database = database::parse(cx, &args[number])?;

@@ -11,13 +11,13 @@
 //! them.
 
 use aryavarth::ScanPosition;
-use aryavarth_acl::spec::{Properties, SpecialCommand, arg};
+use aryavarth_acl::spec::{CommandProperties, SpecialCommand, arg};
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_keyspace::handles::all_keys::{
-    self, KeyScanRequest, OnCorruption, POSITION_BITS, TypeFilter,
+    self, CorruptionPolicy, KeyScanRequest, POSITION_BITS, TypeFilter,
 };
 use aryavarth_keyspace::scope::KeyScope;
-use aryavarth_keyspace::{Context, ReadFrom};
+use aryavarth_keyspace::{Context, ReadPreference};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_types::types::ValueType;
 
@@ -26,9 +26,9 @@ use crate::element_scan::parse_cursor;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("keys", keys)
-        .special(SpecialCommand::Keys)
-        .property(Properties::MAY_TAKE_LONG)
-        .property(Properties::REPORTS)
+        .special_case(SpecialCommand::Keys)
+        .property(CommandProperties::MAY_TAKE_LONG)
+        .property(CommandProperties::ALLOWED_IN_CONSOLE)
         .arity(2)
         .flags("readonly")
         .categories("keyspace dangerous")
@@ -41,9 +41,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::pattern("pattern")]),
     Command::new("scan", scan)
-        .special(SpecialCommand::Scan)
-        .property(Properties::MAY_TAKE_LONG)
-        .property(Properties::REPORTS)
+        .special_case(SpecialCommand::Scan)
+        .property(CommandProperties::MAY_TAKE_LONG)
+        .property(CommandProperties::ALLOWED_IN_CONSOLE)
         .arity(-2)
         .flags("readonly")
         .keyspace_wide()
@@ -78,7 +78,7 @@ fn keys(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
 fn scan(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let cursor = parse_cursor(&args[1])?;
     let mut asked = parse_options(args)?;
-    let scope = cx.scope_of_pattern(asked.pattern.as_deref().unwrap_or(b"*"))?;
+    let scope = cx.key_scope_for_pattern(asked.pattern.as_deref().unwrap_or(b"*"))?;
     let mark = mark(cx, &scope);
     asked.from = position(cx, cursor, mark)?;
     asked.cursor_base = mark << POSITION_BITS;
@@ -88,7 +88,7 @@ fn scan(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
 /// Returns the tag embedded in `SCAN` cursors to identify the node or shards that issued them. It
 /// is 0 on a standalone server.
 fn mark(cx: &Context<'_, '_>, scope: &KeyScope) -> u64 {
-    if cx.caller.flags.limited_scope().is_some() {
+    if cx.caller.flags.restricted_scope().is_some() {
         // The node that forwarded this request adds its own tag to the cursor.
         return 0;
     }
@@ -107,7 +107,7 @@ fn position(cx: &Context<'_, '_>, cursor: u64, mark: u64) -> Result<ScanPosition
         _ if cursor != 0 && cx.is_sharded() => Err(CURSOR_OF_OTHER_SHARDS),
         // The cursor came from another node. Return an error instead of restarting the scan,
         // because a client that alternates between followers would restart forever.
-        ReadFrom::Replicas { .. } if cursor != 0 => Err(CURSOR_OF_OTHER_NODE),
+        ReadPreference::Replicas { .. } if cursor != 0 => Err(CURSOR_OF_OTHER_NODE),
         // Restart the scan after a failover, which is safe because `SCAN` may return duplicates.
         _ => Ok(ScanPosition::START),
     }
@@ -119,13 +119,13 @@ fn parse_options(args: Args<'_>) -> Result<KeyScanRequest, CommandError> {
         count: DEFAULT_COUNT,
         pattern: None,
         types: TypeFilter::All,
-        on_corruption: OnCorruption::Skip,
+        on_corruption: CorruptionPolicy::Skip,
         cursor_base: 0,
     };
     let mut number = 2;
     while number < args.len() {
         if args.matches_keyword(number, "STRICT") {
-            asked.on_corruption = OnCorruption::Fail;
+            asked.on_corruption = CorruptionPolicy::Fail;
             number += 1;
             continue;
         }

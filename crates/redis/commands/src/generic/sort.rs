@@ -9,7 +9,7 @@
 use std::ops::Range;
 
 use aryavarth::limits::MAX_VALUE_LENGTH;
-use aryavarth_acl::spec::Properties;
+use aryavarth_acl::spec::CommandProperties;
 use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
@@ -25,7 +25,7 @@ use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("sort", sort)
-        .property(Properties::MAY_TAKE_LONG)
+        .property(CommandProperties::MAY_TAKE_LONG)
         .arity(-2)
         .flags("write denyoom")
         .key(1, "RO access")
@@ -47,7 +47,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             arg::key("destination", 2).token("STORE").optional(),
         ]),
     Command::new("sort_ro", sort)
-        .property(Properties::MAY_TAKE_LONG)
+        .property(CommandProperties::MAY_TAKE_LONG)
         .arity(-2)
         .flags("readonly")
         .key(1, "RO access")
@@ -190,7 +190,7 @@ fn resolve_pattern(
 ) -> Result<Option<Vec<u8>>, CommandError> {
     // Count each lookup against the work budget, because elements × patterns lookups could block a
     // worker thread for too long.
-    cx.work_budget().count_element()?;
+    cx.work_budget().record_element_read()?;
     if pattern == b"#" {
         return Ok(Some(element.to_vec()));
     }
@@ -204,7 +204,7 @@ fn resolve_pattern(
     };
     let key = [before, element, behind].concat();
     let value_type = if field.is_some() { ValueType::Hash } else { ValueType::String };
-    if cx.key(&key).has_other_type(value_type)? {
+    if cx.key(&key).has_wrong_type(value_type)? {
         return Ok(None);
     }
     let Some(field) = field else { return Ok(cx.string(&key).value()?.map(|value| value.bytes)) };
@@ -295,7 +295,7 @@ fn sort(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
     if let Some(target) = options.target {
         return store(cx, target, elements, &options.get, reply);
     }
-    reply.array(elements.len() * options.get.len().max(1));
+    reply.array_header(elements.len() * options.get.len().max(1));
     for element in elements {
         if options.get.is_empty() {
             reply.bulk(&element);
@@ -336,6 +336,6 @@ fn store(
     let mut list = List::default();
     list.push(ListEnd::Right, values.iter().map(Vec::as_slice));
     cx.list(key).replace(&list, "sortstore")?;
-    reply.count(values.len());
+    reply.unsigned_integer(values.len());
     Ok(())
 }

@@ -58,9 +58,9 @@ fn show_distance(distance: f64, reply: &mut Reply<'_>) {
 }
 
 fn show_point(point: Point, reply: &mut Reply<'_>) {
-    reply.array(2);
+    reply.array_header(2);
     for degrees in [point.longitude, point.latitude] {
         let text = format!("{degrees:.17}");
-        reply.double_text(text.trim_end_matches('0').trim_end_matches('.').as_bytes());
+        reply.preformatted_double(text.trim_end_matches('0').trim_end_matches('.').as_bytes());
     }
 }

@@ -3,14 +3,14 @@
 use aryavarth_acl::spec::arg;
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_keyspace::handles::NeededElements;
+use aryavarth_keyspace::handles::ElementSelector;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_types::geo::{DistanceUnit, Point};
 use aryavarth_types::sorted_set::{PresenceCondition, ZaddCondition};
 
 use super::{LATITUDE, LONGITUDE, UNIT, parse_point, parse_unit, show_distance, show_point};
 use crate::definition::Command;
-use crate::keywords::leading_flags;
+use crate::keywords::parse_leading_flags;
 use crate::sorted_set::{ZaddReply, add_members_and_reply};
 
 pub(crate) const COMMANDS: &[Command] = &[
@@ -64,7 +64,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 
 /// `GEOADD key [NX | XX] [CH] longitude latitude member [longitude latitude member …]`
 fn geoadd(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let (given, rest) = leading_flags(args.starting_at(2), ["NX", "XX", "CH"]);
+    let (given, rest) = parse_leading_flags(args.starting_at(2), ["NX", "XX", "CH"]);
     let presence = match given {
         [true, true, _] => return Err(CommandError::Syntax),
         [true, ..] => PresenceCondition::Absent,
@@ -98,7 +98,7 @@ fn points(
     key: &[u8],
     members: &[&[u8]],
 ) -> Result<Vec<Option<Point>>, CommandError> {
-    let scores = cx.sorted_set(key).load_members(NeededElements::Named(members))?.scores(members);
+    let scores = cx.sorted_set(key).load_members(ElementSelector::Named(members))?.scores(members);
     Ok(scores.into_iter().map(|score| score.map(Point::from_score)).collect())
 }
 
@@ -120,7 +120,7 @@ fn geodist(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
 fn geohash(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let members: Vec<&[u8]> = args.iter().skip(2).collect();
     let points = points(cx, &args[1], &members)?;
-    reply.array(points.len());
+    reply.array_header(points.len());
     for point in points {
         reply.bulk_or_null(point.map(Point::geohash).as_ref().map(|text| &text[..]));
     }
@@ -131,7 +131,7 @@ fn geohash(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
 fn geopos(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let members: Vec<&[u8]> = args.iter().skip(2).collect();
     let points = points(cx, &args[1], &members)?;
-    reply.array(points.len());
+    reply.array_header(points.len());
     for point in points {
         match point {
             Some(point) => show_point(point, reply),

@@ -11,7 +11,7 @@ use aryavarth_types::score;
 use aryavarth_types::sorted_set::SortedSet;
 
 use super::{UNKNOWN_MEMBER, parse_point, parse_unit, show_distance, show_point};
-use crate::sorted_set::replace;
+use crate::sorted_set::store_sorted_set_and_reply;
 
 /// The order of the members, by their distance from the center.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,21 +22,21 @@ enum Order {
 
 /// Whether a stored search result uses coordinates or distances as its scores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum StoredScores {
+pub(super) enum GeoStoreMode {
     Points,
     Distances,
 }
 
 /// Finds the last `STORE` or `STOREDIST` option of `GEORADIUS`, searching from argument `from`.
 /// Returns the index of its key and the kind of scores to store.
-pub(super) fn find_store_key(args: &dyn Arguments, from: usize) -> Option<(usize, StoredScores)> {
+pub(super) fn find_store_key(args: &dyn Arguments, from: usize) -> Option<(usize, GeoStoreMode)> {
     let mut number = from;
     let mut found = None;
     while number + 1 < args.count() {
         let is = |option: &str| args.argument(number).eq_ignore_ascii_case(option.as_bytes());
         let stored = match number {
-            _ if is("STORE") => Some(StoredScores::Points),
-            _ if is("STOREDIST") => Some(StoredScores::Distances),
+            _ if is("STORE") => Some(GeoStoreMode::Points),
+            _ if is("STOREDIST") => Some(GeoStoreMode::Distances),
             _ => None,
         };
         found = stored.map(|stored| (number + 1, stored)).or(found);
@@ -84,7 +84,7 @@ pub(super) struct GeoQuery<'a> {
     has_hashes: bool,
     has_points: bool,
     target: Option<&'a [u8]>,
-    stored: StoredScores,
+    stored: GeoStoreMode,
 }
 
 impl<'a> GeoQuery<'a> {
@@ -103,12 +103,12 @@ impl<'a> GeoQuery<'a> {
             has_hashes: false,
             has_points: false,
             target: None,
-            stored: StoredScores::Points,
+            stored: GeoStoreMode::Points,
         }
     }
 
     /// Sets the key in which the search result is stored.
-    pub(super) fn store_in(&mut self, key: Option<&'a [u8]>) {
+    pub(super) fn set_destination_key(&mut self, key: Option<&'a [u8]>) {
         self.target = key;
     }
 
@@ -186,7 +186,7 @@ impl<'a> GeoQuery<'a> {
         } else if args.matches_keyword(0, "DESC") {
             self.order = Some(Order::Descending);
         } else if args.matches_keyword(0, "STOREDIST") && self.taker == GeoCommand::SearchStore {
-            self.stored = StoredScores::Distances;
+            self.stored = GeoStoreMode::Distances;
         } else {
             return false;
         }
@@ -273,7 +273,7 @@ impl<'a> GeoQuery<'a> {
         let found = match (index, self.center, self.shape) {
             (Some(index), Some((_, center)), Some(shape)) => {
                 let area = Area { center, shape };
-                set = index.members_in(cx, &area, self.enough())?;
+                set = index.members_in_area(cx, &area, self.enough())?;
                 self.find(&set, &area)
             }
             _ => Vec::new(),
@@ -283,12 +283,12 @@ impl<'a> GeoQuery<'a> {
             return Ok(());
         };
         let stored = found.iter().map(|found| match self.stored {
-            StoredScores::Points => (found.member, found.score),
-            StoredScores::Distances => (found.member, self.unit.from_meters(found.distance)),
+            GeoStoreMode::Points => (found.member, found.score),
+            GeoStoreMode::Distances => (found.member, self.unit.from_meters(found.distance)),
         });
         let stored: SortedSet = stored.collect();
         let event = if self.taker.is_search() { "geosearchstore" } else { "georadiusstore" };
-        replace(cx, target, &stored, event, reply)
+        store_sorted_set_and_reply(cx, target, &stored, event, reply)
     }
 
     /// Returns the number of matches after which the search can stop early.
@@ -317,10 +317,10 @@ impl<'a> GeoQuery<'a> {
     fn show(&self, found: &[GeoMatch<'_>], reply: &mut Reply<'_>) {
         let details = [self.has_distances, self.has_hashes, self.has_points];
         let details = details.into_iter().filter(|is_shown| *is_shown).count();
-        reply.array(found.len());
+        reply.array_header(found.len());
         for found in found {
             if details > 0 {
-                reply.array(1 + details);
+                reply.array_header(1 + details);
             }
             reply.bulk(found.member);
             if self.has_distances {

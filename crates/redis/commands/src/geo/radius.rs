@@ -6,7 +6,7 @@ use aryavarth_keyspace::error::CommandResult;
 use aryavarth_keyspace::handles::sorted_set::GeoSet;
 use aryavarth_resp::{Args, Arguments, Reply};
 
-use super::query::{GeoCommand, GeoQuery, StoredScores, find_store_key};
+use super::query::{GeoCommand, GeoQuery, GeoStoreMode, find_store_key};
 use super::{COUNT, LATITUDE, LONGITUDE, UNIT, WITHCOORD, WITHDIST, WITHHASH};
 use crate::definition::Command;
 
@@ -15,10 +15,10 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arity(-6)
         .flags("write denyoom")
         .key(1, "RO access")
-        .key_after(("STORE", 6), |args| stored_in(args, 6, StoredScores::Points), "OW update")
+        .key_after(("STORE", 6), |args| stored_in(args, 6, GeoStoreMode::Points), "OW update")
         .key_after(
             ("STOREDIST", 6),
-            |args| stored_in(args, 6, StoredScores::Distances),
+            |args| stored_in(args, 6, GeoStoreMode::Distances),
             "OW update",
         )
         .counts_hits()
@@ -68,10 +68,10 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arity(-5)
         .flags("write denyoom")
         .key(1, "RO access")
-        .key_after(("STORE", 5), |args| stored_in(args, 5, StoredScores::Points), "OW update")
+        .key_after(("STORE", 5), |args| stored_in(args, 5, GeoStoreMode::Points), "OW update")
         .key_after(
             ("STOREDIST", 5),
-            |args| stored_in(args, 5, StoredScores::Distances),
+            |args| stored_in(args, 5, GeoStoreMode::Distances),
             "OW update",
         )
         .counts_hits()
@@ -125,7 +125,7 @@ const COUNT_WITH_LATER_ANY: Argument = arg::block(
 
 /// Returns the argument index of the destination key, if the effective store option writes the
 /// given kind of `scores`.
-fn stored_in(args: &dyn Arguments, from: usize, scores: StoredScores) -> Option<usize> {
+fn stored_in(args: &dyn Arguments, from: usize, scores: GeoStoreMode) -> Option<usize> {
     find_store_key(args, from).filter(|(_, stored)| *stored == scores).map(|(number, _)| number)
 }
 

@@ -87,7 +87,7 @@ fn geosearchstore(
 ) -> CommandResult {
     let index = open(cx, &args[2], args.starting_at(3))?;
     let mut query = GeoQuery::new(GeoCommand::SearchStore, args);
-    query.store_in(args.get(1));
+    query.set_destination_key(args.get(1));
     query.parse(args.starting_at(3), index.as_ref().map(GeoSet::center_candidates))?;
     query.run(cx, index.as_ref(), reply)
 }

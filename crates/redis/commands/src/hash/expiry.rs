@@ -3,23 +3,24 @@
 //! Each of them replies with one integer per field.
 
 use aryavarth::UnixMillis;
-use aryavarth_acl::spec::{Properties, arg};
+use aryavarth_acl::spec::{CommandProperties, arg};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::CommandResult;
-use aryavarth_keyspace::handles::NeededElements;
+use aryavarth_keyspace::handles::ElementSelector;
 use aryavarth_keyspace::handles::hash::NamedFields;
 use aryavarth_resp::{Args, OwnedRequest, Reply};
 use aryavarth_types::time_to_live::{self, CurrentTime, ExpireCondition, ExpiryBase, ExpiryUnit};
 
 use super::fields::{
-    NOT_POSITIVE, NOT_POSITIVE_OF_EXPIRE, move_options_before_fields, parse_deadline, parse_names,
+    NOT_POSITIVE, NOT_POSITIVE_OF_EXPIRE, move_options_before_fields, parse_deadline,
+    parse_field_names,
 };
 use super::{FIELDS, with_type_error_first};
 use crate::definition::{Command, Handler};
 
 pub(crate) const COMMANDS: &[Command] = &[
     setting_expiry("hexpire", hexpire)
-        .property(Properties::ADDS_RECORDS)
+        .property(CommandProperties::ADDS_RECORDS)
         .docs(
             "Lets hash fields expire after some seconds",
             "7.4.0",
@@ -27,7 +28,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::KEY, arg::integer("seconds"), arg::EXPIRY_CONDITION, FIELDS]),
     setting_expiry("hpexpire", hpexpire)
-        .property(Properties::ADDS_RECORDS)
+        .property(CommandProperties::ADDS_RECORDS)
         .docs(
             "Lets hash fields expire after some milliseconds",
             "7.4.0",
@@ -35,7 +36,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::KEY, arg::integer("milliseconds"), arg::EXPIRY_CONDITION, FIELDS]),
     setting_expiry("hexpireat", hexpireat)
-        .property(Properties::ADDS_RECORDS)
+        .property(CommandProperties::ADDS_RECORDS)
         .docs(
             "Gives hash fields a deadline, in seconds since 1970",
             "7.4.0",
@@ -43,7 +44,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::KEY, arg::unix_time("unix-time-seconds"), arg::EXPIRY_CONDITION, FIELDS]),
     setting_expiry("hpexpireat", hpexpireat)
-        .property(Properties::ADDS_RECORDS)
+        .property(CommandProperties::ADDS_RECORDS)
         .docs(
             "Gives hash fields a deadline, in milliseconds since 1970",
             "7.4.0",
@@ -144,8 +145,9 @@ fn expire(
     let args = moved.as_ref().map_or(args, OwnedRequest::args);
     let condition = ExpireCondition::parse(&[&args[3]]).ok();
     let first = if condition.is_some() { 4 } else { 3 };
-    let parsed = parse_deadline(cx, &args[2], unit)
-        .and_then(|deadline| Ok((deadline, parse_names(args, first, NOT_POSITIVE_OF_EXPIRE)?)));
+    let parsed = parse_deadline(cx, &args[2], unit).and_then(|deadline| {
+        Ok((deadline, parse_field_names(args, first, NOT_POSITIVE_OF_EXPIRE)?))
+    });
     let (deadline, names) = with_type_error_first(cx, &args[1], parsed)?;
     let condition = condition.unwrap_or_default();
     let now = cx.now();
@@ -159,7 +161,7 @@ fn expire(
         });
         Ok((outcomes, event))
     })?;
-    reply.array(outcomes.len());
+    reply.array_header(outcomes.len());
     outcomes.iter().for_each(|outcome| reply.integer(*outcome as i64));
     Ok(())
 }
@@ -186,10 +188,10 @@ fn set_deadline(
 
 /// `HPERSIST key FIELDS numfields field [field …]`
 fn hpersist(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let names = with_type_error_first(cx, &args[1], parse_names(args, 2, NOT_POSITIVE))?;
+    let names = with_type_error_first(cx, &args[1], parse_field_names(args, 2, NOT_POSITIVE))?;
     cx.hash(&args[1]).modify_fields(names.iter(), |fields| {
         let mut event = None;
-        reply.array(names.len());
+        reply.array_header(names.len());
         for name in names.iter() {
             reply.integer(match fields.get(name) {
                 None => NO_FIELD,
@@ -226,7 +228,7 @@ fn hpexpiretime(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>)
 }
 
 fn left(deadline: i64, now: CurrentTime) -> i64 {
-    time_to_live::remaining(deadline, now, ExpiryUnit::Milliseconds)
+    time_to_live::remaining_ttl(deadline, now, ExpiryUnit::Milliseconds)
 }
 
 fn unix_millis(deadline: i64, now: CurrentTime) -> i64 {
@@ -246,11 +248,11 @@ fn show_deadlines(
 ) -> CommandResult {
     let now = cx.ttl_base_time();
     // Defer any parse error, because `WRONGTYPE` takes precedence.
-    let names = parse_names(args, 2, NOT_POSITIVE);
+    let names = parse_field_names(args, 2, NOT_POSITIVE);
     let needed: Vec<&[u8]> = args.iter().skip(2).collect();
-    cx.hash(&args[1]).with_fields(NeededElements::Named(&needed), reply, |fields, reply| {
+    cx.hash(&args[1]).with_fields(ElementSelector::Named(&needed), reply, |fields, reply| {
         let Ok(names) = &names else { return };
-        reply.array(names.len());
+        reply.array_header(names.len());
         fields.lookup_each(names.iter(), |field| {
             reply.integer(match field.map(|field| field.deadline) {
                 None => NO_FIELD,

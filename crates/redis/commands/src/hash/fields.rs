@@ -20,7 +20,7 @@ pub(super) const NOT_POSITIVE_OF_EXPIRE: CommandError =
 /// # Errors
 /// Returns `not_positive` if `numfields` is not a positive number. Also fails if it does not match
 /// the number of names.
-pub(super) fn parse_names(
+pub(super) fn parse_field_names(
     args: Args<'_>,
     from: usize,
     not_positive: CommandError,

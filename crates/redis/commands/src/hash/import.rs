@@ -8,7 +8,7 @@
 //!
 //! Scripts cannot use it, because a long-running script has no access to its client's connection.
 
-use aryavarth_acl::spec::{Properties, SpecialCommand, arg};
+use aryavarth_acl::spec::{CommandProperties, SpecialCommand, arg};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_keyspace::fieldsets::Fieldset;
@@ -19,7 +19,7 @@ use aryavarth_types::types::ValueType;
 use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::container("himport", SUBCOMMANDS)
-    .property(Properties::CHANGES_SESSION)
+    .property(CommandProperties::CHANGES_SESSION)
     .docs("Creates many hashes that have the same fields", "8.10.0", "See each subcommand")];
 
 const SUBCOMMANDS: &[Command] = &[
@@ -35,7 +35,7 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::string("fieldset-name"), arg::string("field").multiple()]),
     Command::new("himport|set", set)
-        .special(SpecialCommand::HimportSet)
+        .special_case(SpecialCommand::HimportSet)
         .arity(-5)
         .flags("write denyoom noscript")
         .key(2, "OW update")
@@ -81,12 +81,12 @@ fn set(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comma
     }
     let fieldset = cx.caller.fieldsets.get(&args[3]).ok_or(UNKNOWN)?;
     // Charge the memory explicitly, because the field names are not part of this request.
-    let fields = fieldset.with_values(args.starting_at(4)).ok_or(WRONG_COUNT)?;
+    let fields = fieldset.zip_with_values(args.starting_at(4)).ok_or(WRONG_COUNT)?;
     let bytes = fields.map(|(name, value)| name.len() + value.len()).sum();
     cx.charge_write(bytes)?;
     let fieldset = cx.caller.fieldsets.get(&args[3]).ok_or(UNKNOWN)?;
     let mut hash = Hash::default();
-    for (name, value) in fieldset.with_values(args.starting_at(4)).ok_or(WRONG_COUNT)? {
+    for (name, value) in fieldset.zip_with_values(args.starting_at(4)).ok_or(WRONG_COUNT)? {
         hash.set(name, value, None);
     }
     cx.hash(key).replace(&hash, "hset")?;
@@ -102,6 +102,6 @@ fn discard(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
 
 /// `HIMPORT DISCARDALL`
 fn discard_all(cx: &mut Context<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.count(cx.caller.fieldsets.clear());
+    reply.unsigned_integer(cx.caller.fieldsets.clear());
     Ok(())
 }

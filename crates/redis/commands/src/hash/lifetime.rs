@@ -2,7 +2,7 @@
 //! the same step.
 
 use aryavarth::UnixMillis;
-use aryavarth_acl::spec::{Properties, arg};
+use aryavarth_acl::spec::{CommandProperties, arg};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, truncate_for_error};
 use aryavarth_keyspace::handles::hash::NamedFields;
@@ -10,13 +10,13 @@ use aryavarth_resp::{Args, OwnedRequest, Reply};
 use aryavarth_types::integer;
 use aryavarth_types::time_to_live::parse_unit;
 
-use super::fields::{NOT_POSITIVE, move_options_before_fields, parse_deadline, parse_names};
+use super::fields::{NOT_POSITIVE, move_options_before_fields, parse_deadline, parse_field_names};
 use super::{FIELDS, with_type_error_first};
 use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("hgetex", hgetex)
-        .property(Properties::ADDS_RECORDS)
+        .property(CommandProperties::ADDS_RECORDS)
         .arity(-5)
         .flags("write fast")
         .key(1, "RW access update")
@@ -82,7 +82,7 @@ fn hgetex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     let now = cx.now();
     cx.hash(&args[1]).modify_fields(names.iter(), |fields| {
         let mut event = None;
-        reply.array(names.len());
+        reply.array_header(names.len());
         for name in names.iter() {
             let (value, deadline) = fields.get(name).unzip();
             reply.bulk_or_null(value);
@@ -107,7 +107,7 @@ fn parse_hgetex<'a>(
     if args.len() < first + 2 {
         return Err(CommandError::WrongArguments("hgetex"));
     }
-    Ok((lifetime, parse_names(args, first, NOT_POSITIVE)?))
+    Ok((lifetime, parse_field_names(args, first, NOT_POSITIVE)?))
 }
 
 /// Applies a new expiration to a field, and returns the keyspace event if anything changed.
@@ -136,10 +136,10 @@ fn change(
 
 /// `HGETDEL key FIELDS numfields field [field …]`
 fn hgetdel(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let names = with_type_error_first(cx, &args[1], parse_names(args, 2, NOT_POSITIVE))?;
+    let names = with_type_error_first(cx, &args[1], parse_field_names(args, 2, NOT_POSITIVE))?;
     cx.hash(&args[1]).modify_fields(names.iter(), |fields| {
         let mut removed = 0;
-        reply.array(names.len());
+        reply.array_header(names.len());
         for name in names.iter() {
             reply.bulk_or_null(fields.get(name).map(|(value, _)| value));
             removed += fields.remove([name].into_iter());

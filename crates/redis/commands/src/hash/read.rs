@@ -2,7 +2,7 @@
 use aryavarth_acl::spec::arg;
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_keyspace::handles::NeededElements;
+use aryavarth_keyspace::handles::ElementSelector;
 use aryavarth_keyspace::handles::draws::OUT_OF_RANGE;
 use aryavarth_keyspace::random::generator;
 use aryavarth_resp::{Args, Protocol, Reply};
@@ -10,7 +10,7 @@ use aryavarth_types::hash::{Field, Fields};
 use aryavarth_types::picks;
 
 use crate::definition::{Command, Handler};
-use crate::element_scan::{ElementScan, ScannedType, reply_with_page};
+use crate::element_scan::{ElementScan, ScanCollectionType, reply_with_page};
 use crate::random_elements::SampleCount;
 
 pub(crate) const COMMANDS: &[Command] = &[
@@ -125,8 +125,8 @@ fn hget(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
 fn hmget(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let names = args.starting_at(2);
     let needed: Vec<&[u8]> = names.iter().collect();
-    cx.hash(&args[1]).with_fields(NeededElements::Named(&needed), reply, |fields, reply| {
-        reply.array(names.len());
+    cx.hash(&args[1]).with_fields(ElementSelector::Named(&needed), reply, |fields, reply| {
+        reply.array_header(names.len());
         fields
             .lookup_each(names.iter(), |field| reply.bulk_or_null(field.map(|field| field.value)));
     })
@@ -142,20 +142,20 @@ fn hexists(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
 /// `HSTRLEN key field`
 fn hstrlen(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let length = |value: Option<&[u8]>| value.map_or(0, <[u8]>::len);
-    reply.count(cx.hash(&args[1]).get(&args[2], length)?);
+    reply.unsigned_integer(cx.hash(&args[1]).get(&args[2], length)?);
     Ok(())
 }
 
 /// `HLEN key`
 fn hlen(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.count(cx.hash(&args[1]).len()?);
+    reply.unsigned_integer(cx.hash(&args[1]).len()?);
     Ok(())
 }
 
 /// `HGETALL key`
 fn hgetall(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let header = |reply: &mut Reply<'_>, count| reply.map(count);
-    cx.hash(&args[1]).reply_with_all(reply, header, |reply, name, value| {
+    let header = |reply: &mut Reply<'_>, count| reply.map_header(count);
+    cx.hash(&args[1]).reply_with_all_fields(reply, header, |reply, name, value| {
         reply.bulk(name);
         reply.bulk(value);
     })
@@ -163,14 +163,14 @@ fn hgetall(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
 
 /// `HKEYS key`
 fn hkeys(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let header = |reply: &mut Reply<'_>, count| reply.array(count);
-    cx.hash(&args[1]).reply_with_all(reply, header, |reply, name, _| reply.bulk(name))
+    let header = |reply: &mut Reply<'_>, count| reply.array_header(count);
+    cx.hash(&args[1]).reply_with_all_fields(reply, header, |reply, name, _| reply.bulk(name))
 }
 
 /// `HVALS key`
 fn hvals(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let header = |reply: &mut Reply<'_>, count| reply.array(count);
-    cx.hash(&args[1]).reply_with_all(reply, header, |reply, _, value| reply.bulk(value))
+    let header = |reply: &mut Reply<'_>, count| reply.array_header(count);
+    cx.hash(&args[1]).reply_with_all_fields(reply, header, |reply, _, value| reply.bulk(value))
 }
 
 /// Maximum number of fields that `HRANDFIELD` returns with their values, as in Redis.
@@ -187,12 +187,12 @@ enum FieldFormat {
 impl FieldFormat {
     fn header(self, count: usize, reply: &mut Reply<'_>) {
         let is_flat = self == FieldFormat::Pair && reply.protocol() == Protocol::Two;
-        reply.array(if is_flat { 2 * count } else { count });
+        reply.array_header(if is_flat { 2 * count } else { count });
     }
 
     fn show(self, field: Field<'_>, reply: &mut Reply<'_>) {
         if self == FieldFormat::Pair && reply.protocol() == Protocol::Three {
-            reply.array(2);
+            reply.array_header(2);
         }
         reply.bulk(field.name);
         if self == FieldFormat::Pair {
@@ -208,7 +208,7 @@ fn hrandfield(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     };
     let Some(count) = args.get(2) else {
         return cx.hash(&args[1]).with_fields(
-            NeededElements::Random(1),
+            ElementSelector::Random(1),
             reply,
             |mut fields, reply| {
                 let field = pick(&fields, 1).first().and_then(|position| fields.nth(*position));
@@ -227,7 +227,7 @@ fn hrandfield(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     }
     match wanted {
         SampleCount::Distinct(count) => {
-            cx.hash(&args[1]).with_fields(NeededElements::Random(count), reply, |fields, reply| {
+            cx.hash(&args[1]).with_fields(ElementSelector::Random(count), reply, |fields, reply| {
                 let picked = pick(&fields, count);
                 shown.header(picked.len(), reply);
                 picks::select_at_positions(&picked, fields)
@@ -247,7 +247,7 @@ fn hrandfield(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
 
 /// `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`
 fn hscan(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let scan = ElementScan::parse(cx, args, ScannedType::Hash)?;
+    let scan = ElementScan::parse(cx, args, ScanCollectionType::Hash)?;
     let page = cx.hash(&args[1]).with_scan_page(scan.page_request(), |fields, extent| {
         let mut page =
             scan.begin_reply_page(fields.clone().map(|field| field.name), extent, reply)?;

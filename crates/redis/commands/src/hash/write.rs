@@ -78,7 +78,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 
 /// `HSET key field value [field value …]`
 fn hset(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.count(set_fields(cx, args)?);
+    reply.unsigned_integer(set_fields(cx, args)?);
     Ok(())
 }
 
@@ -112,7 +112,7 @@ fn hsetnx(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
 
 /// `HDEL key field [field …]`
 fn hdel(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.count(cx.hash(&args[1]).remove(args.starting_at(2))?);
+    reply.unsigned_integer(cx.hash(&args[1]).remove(args.starting_at(2))?);
     Ok(())
 }
 
@@ -136,7 +136,7 @@ fn hincrby(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
 /// `HINCRBYFLOAT key field increment`
 fn hincrbyfloat(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let by = Float::parse(&args[3]).map_err(CommandError::from_reason)?;
-    if by.plus(Float::ZERO).is_err() {
+    if by.checked_add(Float::ZERO).is_err() {
         return Err(CommandError::text("ERR value is NaN or Infinity"));
     }
     let new = cx.hash(&args[1]).modify_fields(iter::once(&args[2]), |fields| {

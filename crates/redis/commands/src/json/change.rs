@@ -3,17 +3,19 @@
 //! For a JSONPath, which starts with `$`, they reply with a result or null for each match. For a
 //! legacy path, they reply with the last result, or with an error if there is none.
 
-use aryavarth_jsonpath::{ArithmeticOperation, Path, Selection, Value, WorkBudget, array, edit};
+use aryavarth_jsonpath::{
+    ArithmeticOperation, Path, SelectedValues, Value, WorkBudget, array, edit,
+};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, truncate_for_error};
 use aryavarth_resp::{Args, Protocol, Reply};
 
 use super::document::{
-    JsonCommandError, NO_KEY, StepBudget, check_max_arguments, missing_path_or, open,
-    parse_integer_argument, parse_operand, wrong_type_error,
+    JsonCommandError, NO_KEY, StepBudget, check_max_arguments, missing_or_invalid_path_error,
+    open_document, parse_integer_argument, parse_operand, wrong_type_error,
 };
 use super::inspect::reply_with_number;
-use super::view::{DocumentView, NeededJsonPart};
+use super::view::{DocumentView, JsonLoadScope};
 
 const NOT_AN_ARRAY: &str = "not an array";
 
@@ -37,7 +39,10 @@ impl<T> Results<T> {
         show: fn(&T, &mut Reply<'_>),
     ) -> CommandResult {
         if self.path.is_legacy() {
-            show(self.last().ok_or_else(|| missing_path_or(&self.path, other))?, reply);
+            show(
+                self.last().ok_or_else(|| missing_or_invalid_path_error(&self.path, other))?,
+                reply,
+            );
         } else {
             self.show_all(reply, show);
         }
@@ -45,7 +50,7 @@ impl<T> Results<T> {
     }
 
     fn show_all(&self, reply: &mut Reply<'_>, show: fn(&T, &mut Reply<'_>)) {
-        reply.array(self.of_matches.len());
+        reply.array_header(self.of_matches.len());
         for result in &self.of_matches {
             match result {
                 Some(result) => show(result, reply),
@@ -56,7 +61,7 @@ impl<T> Results<T> {
 }
 
 fn show_length(length: &usize, reply: &mut Reply<'_>) {
-    reply.count(*length);
+    reply.unsigned_integer(*length);
 }
 
 /// Applies `edit` to the document at `key`, and saves it if any match produced a result.
@@ -64,14 +69,14 @@ fn change<T>(
     cx: &mut Context<'_, '_>,
     key: &[u8],
     path: Option<&[u8]>,
-    needs: NeededJsonPart<'_>,
+    needs: JsonLoadScope<'_>,
     edit: impl FnOnce(
         &mut Value,
         &DocumentView<'_>,
         &mut WorkBudget<'_>,
     ) -> Result<Vec<Option<T>>, JsonCommandError>,
 ) -> Result<Results<T>, CommandError> {
-    let mut document = open(cx, key)?;
+    let mut document = open_document(cx, key)?;
     let mut steps = StepBudget::new();
     if !document.exists() {
         return Err(NO_KEY);
@@ -101,7 +106,7 @@ pub(super) fn apply_arithmetic(
 ) -> CommandResult {
     let is_text = reply.protocol() == Protocol::Two;
     let mut text = None;
-    let results = change(cx, &args[1], args.get(2), NeededJsonPart::End, |root, view, budget| {
+    let results = change(cx, &args[1], args.get(2), JsonLoadScope::End, |root, view, budget| {
         let Value::Number(right) = parse_operand(&args[3], budget)? else {
             return Err(CommandError::text("bad input number").into());
         };
@@ -114,14 +119,13 @@ pub(super) fn apply_arithmetic(
         if is_text {
             budget.charge_allocation(results.len() * size_of::<&Value>())?;
             let all = results.iter().map(|it| it.as_ref().unwrap_or(&Value::Null));
-            let selection = match view.path.is_legacy() {
-                true => Selection::One(
-                    all.rev()
-                        .find(|it| !it.is_null())
-                        .ok_or_else(|| missing_path_or(&view.path, "does not contains a number"))?,
-                ),
-                false => Selection::All(all.collect()),
-            };
+            let selection =
+                match view.path.is_legacy() {
+                    true => SelectedValues::One(all.rev().find(|it| !it.is_null()).ok_or_else(
+                        || missing_or_invalid_path_error(&view.path, "does not contains a number"),
+                    )?),
+                    false => SelectedValues::All(all.collect()),
+                };
             text = Some(aryavarth_jsonpath::JsonFormatting::default().print(&selection, budget)?);
         }
         Ok(results)
@@ -139,7 +143,7 @@ pub(super) fn toggle(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let results = change(cx, &args[1], args.get(2), NeededJsonPart::End, |root, view, budget| {
+    let results = change(cx, &args[1], args.get(2), JsonLoadScope::End, |root, view, budget| {
         Ok(edit::for_each_match(root, &view.path, budget, |value, _, _| {
             let Value::Bool(is_set) = value else { return Ok(None) };
             *is_set = !*is_set;
@@ -161,12 +165,12 @@ pub(super) fn clear(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     check_max_arguments(cx, args, 3)?;
-    let results = change(cx, &args[1], args.get(2), NeededJsonPart::All, |root, view, budget| {
+    let results = change(cx, &args[1], args.get(2), JsonLoadScope::All, |root, view, budget| {
         Ok(edit::for_each_match(root, &view.path, budget, |value, _, _| {
             Ok(edit::clear(value).then_some(()))
         })?)
     })?;
-    reply.count(results.of_matches.iter().flatten().count());
+    reply.unsigned_integer(results.of_matches.iter().flatten().count());
     Ok(())
 }
 
@@ -179,7 +183,7 @@ pub(super) fn strappend(
     check_max_arguments(cx, args, 4)?;
     let path = args.get(2).filter(|_| args.len() == 4);
     let argument = &args[args.len() - 1];
-    let results = change(cx, &args[1], path, NeededJsonPart::End, |root, view, budget| {
+    let results = change(cx, &args[1], path, JsonLoadScope::End, |root, view, budget| {
         let Value::String(suffix) = parse_operand(argument, budget)? else {
             return Err(wrong_type_error("string", &truncate_for_error(argument)).into());
         };
@@ -203,7 +207,7 @@ pub(super) fn arrappend(
     let results = insert(cx, args, None, args.starting_at(3))?;
     // For this command, Redis quotes the path in the error exactly as the client sent it.
     if results.path.is_legacy() && results.last().is_none() {
-        return Err(missing_path_or(results.path.as_str(), NOT_AN_ARRAY));
+        return Err(missing_or_invalid_path_error(results.path.as_str(), NOT_AN_ARRAY));
     }
     results.show(reply, NOT_AN_ARRAY, show_length)
 }
@@ -231,7 +235,7 @@ fn insert(
         cx,
         &args[1],
         args.get(2),
-        index.map_or(NeededJsonPart::End, NeededJsonPart::Gap),
+        index.map_or(JsonLoadScope::End, JsonLoadScope::Gap),
         |root, view, budget| {
             let new = texts.iter().map(|text| aryavarth_jsonpath::parse_with_budget(text, budget));
             let new = new.collect::<Result<Vec<Value>, _>>()?;
@@ -257,7 +261,7 @@ pub(super) fn arrpop(
     check_max_arguments(cx, args, 4)?;
     let index = args.get(3).map_or(Ok(-1), parse_integer_argument)?;
     let results =
-        change(cx, &args[1], args.get(2), NeededJsonPart::Item(index), |root, view, budget| {
+        change(cx, &args[1], args.get(2), JsonLoadScope::Item(index), |root, view, budget| {
             Ok(edit::for_each_match(root, &view.path, budget, |value, _, budget| {
                 let Value::Array(elements) = value else { return Ok(None) };
                 let element = array::pop(elements, index, budget)?;
@@ -279,7 +283,7 @@ pub(super) fn arrtrim(
         cx,
         &args[1],
         args.get(2),
-        NeededJsonPart::Trim(first, last),
+        JsonLoadScope::Trim(first, last),
         |root, view, budget| {
             Ok(edit::for_each_match(root, &view.path, budget, |value, _, budget| {
                 let Value::Array(elements) = value else { return Ok(None) };

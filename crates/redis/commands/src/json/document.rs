@@ -30,7 +30,7 @@ impl From<JsonError> for JsonCommandError {
             | JsonError::LargePattern
             | JsonError::ManyMatches
             | JsonError::ManySteps
-            | JsonError::LongText => CommandError::from_reason(error).into_limit(),
+            | JsonError::LongText => CommandError::from_reason(error).into_limit_error(),
             error => CommandError::from_reason(error),
         })
     }
@@ -54,14 +54,14 @@ impl StepBudget {
         let mut refusal = None;
         let mut grant = |need| {
             let granted = match need {
-                BudgetRequest::Time => cx.work_budget().expect_long_work(),
+                BudgetRequest::Time => cx.work_budget().declare_slow_operation(),
                 BudgetRequest::Memory(bytes) => cx.reserve_memory(bytes),
             };
             granted.map_err(|error| refusal = Some(error)).is_ok()
         };
-        let mut budget = WorkBudget::new(&mut grant).with_steps_left(self.0);
+        let mut budget = WorkBudget::new(&mut grant).with_remaining_steps(self.0);
         let outcome = work(&mut budget);
-        self.0 = budget.steps_left();
+        self.0 = budget.remaining_steps();
         outcome.map_err(|JsonCommandError(error)| refusal.unwrap_or(error))
     }
 
@@ -78,7 +78,7 @@ impl StepBudget {
     }
 }
 
-pub(super) fn open<'k>(
+pub(super) fn open_document<'k>(
     cx: &mut Context<'_, '_>,
     key: &'k [u8],
 ) -> Result<Document<'k>, CommandError> {
@@ -129,7 +129,7 @@ pub(super) fn missing_path_error(path: impl ToString) -> CommandError {
 
 /// Builds the error for a path that either does not exist or fails for the reason `other`, such as
 /// `not an array`.
-pub(super) fn missing_path_or(path: impl ToString, other: &str) -> CommandError {
+pub(super) fn missing_or_invalid_path_error(path: impl ToString, other: &str) -> CommandError {
     CommandError::new(format!("{} or {other}", missing_path_error(path)))
 }
 

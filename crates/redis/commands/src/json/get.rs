@@ -3,14 +3,14 @@
 use std::collections::HashSet;
 use std::rc::Rc;
 
-use aryavarth_jsonpath::{JsonFormatting, Path, Selection, Value, WorkBudget};
+use aryavarth_jsonpath::{JsonFormatting, Path, SelectedValues, Value, WorkBudget};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_keyspace::handles::document::Document;
 use aryavarth_resp::{Args, Reply};
 
-use super::document::{self, JsonCommandError, StepBudget, missing_path_error, open};
-use super::view::{DocumentView, NeededJsonPart};
+use super::document::{self, JsonCommandError, StepBudget, missing_path_error, open_document};
+use super::view::{DocumentView, JsonLoadScope};
 
 /// `JSON.GET key [INDENT text] [NEWLINE text] [SPACE text] [path …]`
 pub(super) fn get(
@@ -18,7 +18,7 @@ pub(super) fn get(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let document = open(cx, &args[1])?;
+    let document = open_document(cx, &args[1])?;
     let mut steps = StepBudget::new();
     let (layout, paths) = steps.with_budget(cx, |budget| options(args.starting_at(2), budget))?;
     let text = match &paths[..] {
@@ -48,7 +48,7 @@ pub(super) fn mget(
             opened => Some(opened?).filter(Document::exists),
         };
         length += found.as_ref().map_or(0, Document::buffered_bytes);
-        cx.work_budget().expect_bytes(length)?;
+        cx.work_budget().declare_bytes_to_copy(length)?;
         documents.push(found);
     }
     let mut steps = StepBudget::new();
@@ -62,10 +62,10 @@ pub(super) fn mget(
             format_path(cx, it, &path, JsonFormatting::default(), &mut steps)
         })?;
         length += text.as_ref().map_or(0, Vec::len);
-        cx.work_budget().expect_bytes(length)?;
+        cx.work_budget().declare_bytes_to_copy(length)?;
         texts.push(text);
     }
-    reply.array(texts.len());
+    reply.array_header(texts.len());
     texts.into_iter().for_each(|text| reply.bulk_or_null(text.as_deref()));
     Ok(())
 }
@@ -109,7 +109,7 @@ fn format_path(
     steps: &mut StepBudget,
 ) -> Result<Option<Vec<u8>>, CommandError> {
     let DocumentView { text, path, .. } =
-        DocumentView::load(cx, &mut document, path, NeededJsonPart::All)?;
+        DocumentView::load(cx, &mut document, path, JsonLoadScope::All)?;
     // Drop the document's reference to the text, so that the text can be taken without a copy.
     drop(document);
     steps.with_budget(cx, |budget| {
@@ -126,8 +126,8 @@ fn format_path(
         let root = aryavarth_jsonpath::parse_with_budget(&text, budget)?;
         let matches = path.select_with_budget(&root, budget)?;
         let selection = match path.is_legacy() {
-            true => matches.first().copied().map(Selection::One),
-            false => Some(Selection::All(matches)),
+            true => matches.first().copied().map(SelectedValues::One),
+            false => Some(SelectedValues::All(matches)),
         };
         Ok(selection.map(|it| layout.print(&it, budget)).transpose()?)
     })
@@ -149,7 +149,7 @@ fn format_paths(
     let mut length = 0;
     let mut whole = Value::Null;
     for path in &paths {
-        let view = DocumentView::load(cx, &mut document, path, NeededJsonPart::All)?;
+        let view = DocumentView::load(cx, &mut document, path, JsonLoadScope::All)?;
         length += view.text.len();
         // The parts loaded for different paths may overlap. Once their total size reaches that of
         // the document, it is cheaper to parse the whole document once.
@@ -169,12 +169,12 @@ fn format_paths(
             let matches = rest.select_with_budget(root, budget)?;
             let selection = match (are_old, matches.first().copied()) {
                 (true, first) => {
-                    Selection::One(first.ok_or_else(|| missing_path_error(path.as_str()))?)
+                    SelectedValues::One(first.ok_or_else(|| missing_path_error(path.as_str()))?)
                 }
-                (false, _) => Selection::All(matches),
+                (false, _) => SelectedValues::All(matches),
             };
             parts.push((path.as_str(), selection));
         }
-        Ok(layout.print(&Selection::ByPath(parts), budget)?)
+        Ok(layout.print(&SelectedValues::ByPath(parts), budget)?)
     })
 }

@@ -10,10 +10,10 @@ use aryavarth_keyspace::error::CommandResult;
 use aryavarth_resp::{Args, Protocol, Reply};
 
 use super::document::{
-    NO_KEY, StepBudget, check_max_arguments, missing_path_error, missing_path_or, open,
-    parse_integer_argument, parse_operand, wrong_type_error,
+    NO_KEY, StepBudget, check_max_arguments, missing_or_invalid_path_error, missing_path_error,
+    open_document, parse_integer_argument, parse_operand, wrong_type_error,
 };
-use super::view::{DocumentView, NeededJsonPart};
+use super::view::{DocumentView, JsonLoadScope};
 
 /// The reason why a JSON command has no result. For a path that starts with `$`, this can only be a
 /// missing key.
@@ -32,12 +32,12 @@ enum NoResult<'v> {
 fn inspect(
     cx: &mut Context<'_, '_>,
     target: Args<'_>,
-    needs: NeededJsonPart<'_>,
+    needs: JsonLoadScope<'_>,
     reply: &mut Reply<'_>,
     show: impl Fn(&Value, usize, &mut Reply<'_>, &mut WorkBudget<'_>) -> Result<Option<()>, JsonError>,
     otherwise: fn(NoResult<'_>, &Path, &mut Reply<'_>) -> CommandResult,
 ) -> CommandResult {
-    let mut document = open(cx, &target[0])?;
+    let mut document = open_document(cx, &target[0])?;
     let mut steps = StepBudget::new();
     let path = steps.parse_path(cx, target.get(1))?;
     if !document.exists() {
@@ -48,7 +48,7 @@ fn inspect(
         let root = aryavarth_jsonpath::parse_with_budget(&view.text, budget)?;
         let matches = view.path.select_with_budget(&root, budget)?;
         if !path.is_legacy() {
-            reply.array(matches.len());
+            reply.array_header(matches.len());
             for value in matches {
                 show(value, view.omitted, reply, budget)?.unwrap_or_else(|| reply.null());
             }
@@ -81,20 +81,20 @@ fn type_name(value: &Value) -> &'static str {
 }
 
 /// `JSON.TYPE key [path]`
-pub(super) fn type_of(
+pub(super) fn json_type(
     cx: &mut Context<'_, '_>,
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     check_max_arguments(cx, args, 3)?;
     if reply.protocol() == Protocol::Three {
-        reply.array(1);
+        reply.array_header(1);
     }
     let show = |value: &Value, _, reply: &mut Reply<'_>, _: &mut WorkBudget<'_>| {
         reply.bulk(type_name(value).as_bytes());
         Ok(Some(()))
     };
-    inspect(cx, args.starting_at(1), NeededJsonPart::End, reply, show, |_, _, reply| null(reply))
+    inspect(cx, args.starting_at(1), JsonLoadScope::End, reply, show, |_, _, reply| null(reply))
 }
 
 /// `JSON.STRLEN key [path]`
@@ -107,9 +107,11 @@ pub(super) fn strlen(
     inspect(
         cx,
         args.starting_at(1),
-        NeededJsonPart::End,
+        JsonLoadScope::End,
         reply,
-        |value, omitted, reply, _| Ok(value.as_str().map(|it| reply.count(omitted + it.len()))),
+        |value, omitted, reply, _| {
+            Ok(value.as_str().map(|it| reply.unsigned_integer(omitted + it.len())))
+        },
         |lack, path, reply| match lack {
             NoResult::Key if path.is_legacy() => null(reply),
             NoResult::Key => Err(NO_KEY),
@@ -129,14 +131,16 @@ pub(super) fn arrlen(
     inspect(
         cx,
         args.starting_at(1),
-        NeededJsonPart::End,
+        JsonLoadScope::End,
         reply,
-        |value, omitted, reply, _| Ok(value.as_array().map(|it| reply.count(omitted + it.len()))),
+        |value, omitted, reply, _| {
+            Ok(value.as_array().map(|it| reply.unsigned_integer(omitted + it.len())))
+        },
         |lack, path, reply| match lack {
             NoResult::Key if path.is_legacy() => null(reply),
             NoResult::Key => Err(NO_KEY),
             NoResult::Match => Err(missing_path_error(path.as_str())),
-            NoResult::Type(_) => Err(missing_path_or(path.as_str(), "not an array")),
+            NoResult::Type(_) => Err(missing_or_invalid_path_error(path.as_str(), "not an array")),
         },
     )
 }
@@ -151,11 +155,15 @@ pub(super) fn objlen(
     inspect(
         cx,
         args.starting_at(1),
-        NeededJsonPart::End,
+        JsonLoadScope::End,
         reply,
-        |value, omitted, reply, _| Ok(value.as_object().map(|it| reply.count(omitted + it.len()))),
+        |value, omitted, reply, _| {
+            Ok(value.as_object().map(|it| reply.unsigned_integer(omitted + it.len())))
+        },
         |lack, path, reply| match lack {
-            NoResult::Key if !path.is_legacy() => Err(missing_path_or(path, "not an object")),
+            NoResult::Key if !path.is_legacy() => {
+                Err(missing_or_invalid_path_error(path, "not an object"))
+            }
             NoResult::Key | NoResult::Match => null(reply),
             NoResult::Type(found) => Err(wrong_type_error("object", type_name(found))),
         },
@@ -171,14 +179,14 @@ pub(super) fn objkeys(
     check_max_arguments(cx, args, 3)?;
     let show = |value: &Value, _, reply: &mut Reply<'_>, budget: &mut WorkBudget<'_>| {
         let Value::Object(members) = value else { return Ok(None) };
-        reply.array(members.len());
+        reply.array_header(members.len());
         members.keys().try_for_each(|name| show_text(name, reply, budget)).map(Some)
     };
-    inspect(cx, args.starting_at(1), NeededJsonPart::Names, reply, show, |lack, path, reply| {
+    inspect(cx, args.starting_at(1), JsonLoadScope::Names, reply, show, |lack, path, reply| {
         match lack {
             NoResult::Key if !path.is_legacy() => Err(NO_KEY),
             NoResult::Key | NoResult::Match => null(reply),
-            NoResult::Type(_) => Err(missing_path_or(path, "not an object")),
+            NoResult::Type(_) => Err(missing_or_invalid_path_error(path, "not an object")),
         }
     })
 }
@@ -200,7 +208,7 @@ pub(super) fn arrindex(
         reply.integer(array::find(elements, &wanted, range, budget)?.map_or(-1, |at| at as i64));
         Ok(Some(()))
     };
-    inspect(cx, args.starting_at(1), NeededJsonPart::All, reply, show, |lack, path, _| {
+    inspect(cx, args.starting_at(1), JsonLoadScope::All, reply, show, |lack, path, _| {
         Err(match lack {
             NoResult::Key => missing_path_error(path.as_str()),
             NoResult::Match => missing_path_error(path),
@@ -210,20 +218,20 @@ pub(super) fn arrindex(
 }
 
 /// `JSON.DEBUG MEMORY key [path]`, which returns the length of the stored JSON text.
-pub(super) fn memory(
+pub(super) fn debug_memory(
     cx: &mut Context<'_, '_>,
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     check_max_arguments(cx, args, 4)?;
     let show = |value: &Value, _, reply: &mut Reply<'_>, budget: &mut WorkBudget<'_>| {
-        reply.count(aryavarth_jsonpath::print(value, budget)?.len());
+        reply.unsigned_integer(aryavarth_jsonpath::print(value, budget)?.len());
         Ok(Some(()))
     };
-    inspect(cx, args.starting_at(2), NeededJsonPart::All, reply, show, |lack, path, reply| {
+    inspect(cx, args.starting_at(2), JsonLoadScope::All, reply, show, |lack, path, reply| {
         match lack {
             NoResult::Key if path.is_legacy() => reply.integer(0),
-            NoResult::Key => reply.array(0),
+            NoResult::Key => reply.array_header(0),
             NoResult::Match | NoResult::Type(_) => return Err(missing_path_error(path)),
         }
         Ok(())
@@ -240,7 +248,7 @@ pub(super) fn resp(
     inspect(
         cx,
         args.starting_at(1),
-        NeededJsonPart::All,
+        JsonLoadScope::All,
         reply,
         |value, _, reply, budget| show_value(value, reply, budget).map(Some),
         |lack, path, reply| {
@@ -254,20 +262,20 @@ fn show_value(
     reply: &mut Reply<'_>,
     budget: &mut WorkBudget<'_>,
 ) -> Result<(), JsonError> {
-    budget.spend(1)?;
+    budget.charge_steps(1)?;
     match value {
         Value::Null => reply.null(),
-        Value::Bool(is_set) => reply.simple(if *is_set { "true" } else { "false" }),
+        Value::Bool(is_set) => reply.simple_string(if *is_set { "true" } else { "false" }),
         Value::Number(_) => reply_with_number(value, reply),
         Value::String(text) => show_text(text, reply, budget)?,
         Value::Array(elements) => {
-            reply.array(1 + elements.len());
-            reply.simple("[");
+            reply.array_header(1 + elements.len());
+            reply.simple_string("[");
             elements.iter().try_for_each(|element| show_value(element, reply, budget))?;
         }
         Value::Object(members) => {
-            reply.array(1 + 2 * members.len());
-            reply.simple("{");
+            reply.array_header(1 + 2 * members.len());
+            reply.simple_string("{");
             for (name, member) in members {
                 show_text(name, reply, budget)?;
                 show_value(member, reply, budget)?;

@@ -33,21 +33,21 @@ pub(crate) const COMMANDS: &[Command] =
             .arity(-4)
             .flags("write denyoom")
             .key(1, "RW access update variable_flags")
-            .dynamic_key_flags(permission::update_flags)
+            .dynamic_key_flags(permission::key_flags_for_update)
             .docs("Writes a document, or the values at a path", "1.0.0", ONE_PATH)
             .arguments(&[arg::KEY, PATH, VALUE, arg::NX_OR_XX]),
         Command::new("json.mset", set::mset)
             .arity(-4)
             .flags("write denyoom")
-            .keys_in(1, -1, 3, "RW access update variable_flags")
-            .dynamic_key_flags(permission::multi_update_flags)
+            .keys_in_range(1, -1, 3, "RW access update variable_flags")
+            .dynamic_key_flags(permission::key_flags_for_mset)
             .docs("Writes to several documents in one step", "2.6.0", ALL_PATHS)
             .arguments(&[arg::block("triplet", &[arg::KEY, PATH, VALUE]).multiple()]),
         Command::new("json.merge", set::merge)
             .arity(-4)
             .flags("write denyoom")
             .key(1, "RW access update variable_flags")
-            .dynamic_key_flags(permission::update_flags)
+            .dynamic_key_flags(permission::key_flags_for_update)
             .docs("Patches the values at a path, as RFC 7396 says", "2.6.0", ONE_PATH)
             .arguments(&[arg::KEY, PATH, VALUE]),
         Command::new("json.del", set::del)
@@ -55,7 +55,7 @@ pub(crate) const COMMANDS: &[Command] =
             .arity(-2)
             .flags("write")
             .key(1, "RW access delete variable_flags")
-            .dynamic_key_flags(permission::delete_flags)
+            .dynamic_key_flags(permission::key_flags_for_delete)
             .docs("Removes a document, or the values at a path", "1.0.0", ONE_PATH)
             .arguments(KEY_AND_PATH),
         Command::new("json.forget", set::del)
@@ -63,7 +63,7 @@ pub(crate) const COMMANDS: &[Command] =
             .arity(-2)
             .flags("write")
             .key(1, "RW access delete variable_flags")
-            .dynamic_key_flags(permission::delete_flags)
+            .dynamic_key_flags(permission::key_flags_for_delete)
             .docs("Another name for JSON.DEL", "1.0.0", ONE_PATH)
             .arguments(KEY_AND_PATH),
         Command::new("json.get", get::get)
@@ -81,10 +81,10 @@ pub(crate) const COMMANDS: &[Command] =
         Command::new("json.mget", get::mget)
             .arity(-3)
             .flags("readonly")
-            .keys_in(1, -2, 1, "RO access")
+            .keys_in_range(1, -2, 1, "RO access")
             .docs("Reads the values at one path of several documents", "1.0.0", ALL_PATHS)
             .arguments(&[arg::KEYS, PATH]),
-        inspecting("json.type", inspect::type_of).docs(
+        inspecting("json.type", inspect::json_type).docs(
             "Names the types of the values at a path",
             "1.0.0",
             ONE_PATH,
@@ -174,11 +174,11 @@ pub(crate) const COMMANDS: &[Command] =
 
 const DEBUG: &[Command] = &[
     Command::new("json.debug|help", |cx, _, reply| help::reply_with_help(cx.spec, DEBUG, reply))
-        .special(SpecialCommand::Help)
+        .special_case(SpecialCommand::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of JSON.DEBUG", "1.0.0", "O(1)"),
-    Command::new("json.debug|memory", inspect::memory)
+    Command::new("json.debug|memory", inspect::debug_memory)
         .arity(-3)
         .flags("readonly")
         .key(2, "RO access")

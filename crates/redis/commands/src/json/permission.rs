@@ -11,17 +11,17 @@ use aryavarth_resp::Arguments;
 const PATH: usize = 2;
 
 /// Returns the key flags for `JSON.SET` and `JSON.MERGE`.
-pub(super) fn update_flags(args: &dyn Arguments) -> KeyFlags {
+pub(super) fn key_flags_for_update(args: &dyn Arguments) -> KeyFlags {
     update_at(args, [PATH].into_iter())
 }
 
 /// Returns the key flags for `JSON.MSET`, which apply to all its keys.
-pub(super) fn multi_update_flags(args: &dyn Arguments) -> KeyFlags {
+pub(super) fn key_flags_for_mset(args: &dyn Arguments) -> KeyFlags {
     update_at(args, (PATH..args.count()).step_by(3))
 }
 
 /// Returns the key flags for `JSON.DEL` and `JSON.FORGET`.
-pub(super) fn delete_flags(args: &dyn Arguments) -> KeyFlags {
+pub(super) fn key_flags_for_delete(args: &dyn Arguments) -> KeyFlags {
     match filters(args, PATH) {
         true => const { KeyFlags::parse("RW access delete") },
         false => const { KeyFlags::parse("RW delete") },

@@ -8,8 +8,8 @@ use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_keyspace::handles::document::{Document, DocumentWriteKind};
 use aryavarth_resp::{Args, Reply};
 
-use super::document::{StepBudget, check_max_arguments, open};
-use super::view::{DocumentView, NeededJsonPart};
+use super::document::{StepBudget, check_max_arguments, open_document};
+use super::view::{DocumentView, JsonLoadScope};
 
 const NOT_AT_ROOT: CommandError = CommandError::text("ERR new objects must be created at the root");
 
@@ -53,7 +53,7 @@ fn write(
     how: WriteMode,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let mut document = open(cx, &args[1])?;
+    let mut document = open_document(cx, &args[1])?;
     match write_at(cx, &mut document, (&args[2], &args[3]), how, &mut StepBudget::new())? {
         true => document.save(cx, cx.spec.name).map(|()| reply.ok())?,
         false => reply.null(),
@@ -81,14 +81,14 @@ fn write_at(
             return Ok(true);
         }
         (false, _) => return Err(NOT_AT_ROOT),
-        (true, WriteMode::OnlyAdd) => NeededJsonPart::End,
-        (true, WriteMode::Merge) => NeededJsonPart::Patch(&new),
-        (true, WriteMode::Set | WriteMode::OnlyReplace) => NeededJsonPart::Parent,
+        (true, WriteMode::OnlyAdd) => JsonLoadScope::End,
+        (true, WriteMode::Merge) => JsonLoadScope::Patch(&new),
+        (true, WriteMode::Set | WriteMode::OnlyReplace) => JsonLoadScope::Parent,
     };
     let view = DocumentView::load(cx, document, &path, needs)?;
     let text = steps.with_budget(cx, |budget| {
         let mut root = aryavarth_jsonpath::parse_with_budget(&view.text, budget)?;
-        let has_written = edit::write(&mut root, &view.path, (how, &new), budget)?;
+        let has_written = edit::write_at_path(&mut root, &view.path, (how, &new), budget)?;
         Ok(has_written.then(|| aryavarth_jsonpath::print(&root, budget)).transpose()?)
     })?;
     drop(new);
@@ -109,9 +109,9 @@ pub(super) fn mset(
     let mut length = 0;
     for key in args.starting_at(1).iter().step_by(3) {
         if *places.entry(key).or_insert(documents.len()) == documents.len() {
-            let document = open(cx, key)?;
+            let document = open_document(cx, key)?;
             length += document.buffered_bytes();
-            cx.work_budget().expect_bytes(length)?;
+            cx.work_budget().declare_bytes_to_copy(length)?;
             documents.push(document);
         }
     }
@@ -132,12 +132,12 @@ pub(super) fn del(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     check_max_arguments(cx, args, 3)?;
-    let mut document = open(cx, &args[1])?;
+    let mut document = open_document(cx, &args[1])?;
     let mut steps = StepBudget::new();
     let path = steps.parse_path(cx, args.get(2))?;
     let mut count = usize::from(document.exists());
     if document.exists() && !path.selects_root() {
-        let view = DocumentView::load(cx, &mut document, &path, NeededJsonPart::Parent)?;
+        let view = DocumentView::load(cx, &mut document, &path, JsonLoadScope::Parent)?;
         let rest = steps.with_budget(cx, |budget| {
             let mut root = aryavarth_jsonpath::parse_with_budget(&view.text, budget)?;
             count = edit::remove(&mut root, &view.path, budget)?;
@@ -150,6 +150,6 @@ pub(super) fn del(
         true => document.remove(cx, "json.del"),
         false => document.save(cx, "json.del")?,
     }
-    reply.count(count);
+    reply.unsigned_integer(count);
     Ok(())
 }

@@ -13,12 +13,12 @@ use std::borrow::Cow;
 use std::ops::Range;
 use std::rc::Rc;
 
-use aryavarth_jsonpath::{CandidateChildren, Path, Value, array, quoted};
+use aryavarth_jsonpath::{CandidateChildren, Path, Value, array, to_quoted_json_string};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_keyspace::handles::document::{Document, DocumentNodes, DocumentWriteKind};
 use aryavarth_types::json::tree::{
-    self, ChildValue, Container, ContainerKind, JsonPathSegment, LoadedPortion, NodeNumber,
+    self, ChildValue, Container, ContainerKind, JsonPathSegment, LoadedContainerPart, NodeNumber,
 };
 
 type Tree<'h, 'c, 's> = tree::Tree<DocumentNodes<'h, 'c, 's>>;
@@ -26,7 +26,7 @@ type Tree<'h, 'c, 's> = tree::Tree<DocumentNodes<'h, 'c, 's>>;
 /// Specifies how much of a large JSON value a command needs, when that value is the only match of
 /// its path.
 #[derive(Clone, Copy)]
-pub(super) enum NeededJsonPart<'v> {
+pub(super) enum JsonLoadScope<'v> {
     All,
     /// The whole value inside its parent, because the command replaces or removes it.
     Parent,
@@ -57,12 +57,12 @@ pub(super) struct DocumentView<'p> {
 struct Origin {
     container: Container,
     places: Vec<JsonPathSegment<'static>>,
-    excerpt: LoadedPortion,
+    excerpt: LoadedContainerPart,
 }
 
 struct Loaded {
     text: Vec<u8>,
-    excerpt: LoadedPortion,
+    excerpt: LoadedContainerPart,
     omitted: usize,
 }
 
@@ -71,25 +71,26 @@ impl<'p> DocumentView<'p> {
         cx: &mut Context<'_, '_>,
         document: &mut Document<'_>,
         path: &'p Path,
-        needs: NeededJsonPart<'_>,
+        needs: JsonLoadScope<'_>,
     ) -> Result<DocumentView<'p>, CommandError> {
         let Some(mut tree) = document.tree(cx) else {
             let text = document.text(cx)?;
             return Ok(DocumentView { text, path: Cow::Borrowed(path), omitted: 0, origin: None });
         };
-        let mut container = tree.container(NodeNumber::FIRST)?;
+        let mut container = tree.read_container(NodeNumber::FIRST)?;
         let mut places = Vec::new();
         let loaded = loop {
             let length = container.length as usize;
             let (child, place) =
                 match (path.candidate_children(places.len(), length), container.kind) {
                     (Some(CandidateChildren::Name(name)), ContainerKind::Object) => {
-                        let name = quoted(name);
-                        (tree.member(&container, &name)?, JsonPathSegment::Member(name.into()))
+                        let name = to_quoted_json_string(name);
+                        (tree.read_member(&container, &name)?, JsonPathSegment::Member(name.into()))
                     }
-                    (Some(CandidateChildren::Index(at)), ContainerKind::Array) if at < length => {
-                        (Some(tree.item(&container, at as u64)?), JsonPathSegment::Item(at as u64))
-                    }
+                    (Some(CandidateChildren::Index(at)), ContainerKind::Array) if at < length => (
+                        Some(tree.read_array_item(&container, at as u64)?),
+                        JsonPathSegment::Item(at as u64),
+                    ),
                     (Some(cover), _) => break covered(&mut tree, &container, cover)?,
                     (None, _) => break needed(&mut tree, &container, needs)?,
                 };
@@ -110,11 +111,11 @@ impl<'p> DocumentView<'p> {
         };
         let (text, excerpt, omitted) = match loaded {
             Some(Loaded { text, excerpt, omitted }) => (Rc::new(text), excerpt, omitted),
-            None if places.is_empty() => (document.text(cx)?, LoadedPortion::Whole, 0),
+            None if places.is_empty() => (document.text(cx)?, LoadedContainerPart::Whole, 0),
             None => {
                 let mut text = Vec::new();
                 tree.write_json(&ChildValue::Long(container), &mut text)?;
-                (Rc::new(text), LoadedPortion::Whole, 0)
+                (Rc::new(text), LoadedContainerPart::Whole, 0)
             }
         };
         let path = Cow::Owned(path.suffix_from(places.len()));
@@ -152,12 +153,12 @@ impl<'p> DocumentView<'p> {
 fn keeps_kind(
     kind: ContainerKind,
     next: Option<CandidateChildren<'_>>,
-    needs: NeededJsonPart<'_>,
+    needs: JsonLoadScope<'_>,
 ) -> bool {
     match (next, needs) {
         (Some(CandidateChildren::All), _) => kind != ContainerKind::String,
-        (None, NeededJsonPart::Parent) => false,
-        (None, NeededJsonPart::Patch(patch)) => kind == ContainerKind::Object && patch.is_object(),
+        (None, JsonLoadScope::Parent) => false,
+        (None, JsonLoadScope::Patch(patch)) => kind == ContainerKind::Object && patch.is_object(),
         _ => true,
     }
 }
@@ -197,32 +198,32 @@ fn covered(
 fn needed(
     tree: &mut Tree<'_, '_, '_>,
     container: &Container,
-    needs: NeededJsonPart<'_>,
+    needs: JsonLoadScope<'_>,
 ) -> Result<Option<Loaded>, CommandError> {
     let length = container.length as usize;
     Ok(Some(match (needs, container.kind) {
-        (NeededJsonPart::Patch(Value::Object(patch)), ContainerKind::Object) => {
+        (JsonLoadScope::Patch(Value::Object(patch)), ContainerKind::Object) => {
             let mut text = Vec::new();
             members(tree, container, &mut patch.iter().map(|(name, it)| (&**name, it)), &mut text)?;
-            Loaded { text, excerpt: LoadedPortion::Sparse, omitted: 0 }
+            Loaded { text, excerpt: LoadedContainerPart::Sparse, omitted: 0 }
         }
-        (NeededJsonPart::All | NeededJsonPart::Parent | NeededJsonPart::Patch(_), _) => {
+        (JsonLoadScope::All | JsonLoadScope::Parent | JsonLoadScope::Patch(_), _) => {
             return Ok(None);
         }
-        (NeededJsonPart::Names, ContainerKind::Object) => {
+        (JsonLoadScope::Names, ContainerKind::Object) => {
             Loaded { text: tree.member_names_as_json(container)?, ..empty(container) }
         }
-        (NeededJsonPart::Gap(index), ContainerKind::Array) => {
+        (JsonLoadScope::Gap(index), ContainerKind::Array) => {
             let at = array::clamp_index(index, length);
             Loaded { omitted: length, ..items(tree, container, at..at)? }
         }
-        (NeededJsonPart::Item(index), ContainerKind::Array) => {
-            let range = array::clamp_to_element(index, length).map_or(0..0, |at| at..at + 1);
+        (JsonLoadScope::Item(index), ContainerKind::Array) => {
+            let range = array::clamp_to_existing_index(index, length).map_or(0..0, |at| at..at + 1);
             Loaded { omitted: length - range.len(), ..items(tree, container, range)? }
         }
-        (NeededJsonPart::Trim(first, last), ContainerKind::Array) => {
+        (JsonLoadScope::Trim(first, last), ContainerKind::Array) => {
             let kept = array::range_after_trim(first, last, length);
-            let excerpt = LoadedPortion::Trimmed(kept.start as u64..kept.end as u64);
+            let excerpt = LoadedContainerPart::Trimmed(kept.start as u64..kept.end as u64);
             Loaded { excerpt, omitted: kept.len(), ..empty(container) }
         }
         _ => Loaded { omitted: length, ..empty(container) },
@@ -231,7 +232,7 @@ fn needed(
 
 fn empty(container: &Container) -> Loaded {
     let text = container.kind.delimiters().to_vec();
-    Loaded { text, excerpt: LoadedPortion::Children(container.length), omitted: 0 }
+    Loaded { text, excerpt: LoadedContainerPart::Children(container.length), omitted: 0 }
 }
 
 fn only_child(
@@ -245,7 +246,7 @@ fn only_child(
     };
     tree.write_json(child, &mut text)?;
     kind.write_closing_delimiter(&mut text);
-    Ok(Loaded { text, excerpt: LoadedPortion::Children(start), omitted: 0 })
+    Ok(Loaded { text, excerpt: LoadedContainerPart::Children(start), omitted: 0 })
 }
 
 fn items(
@@ -254,7 +255,7 @@ fn items(
     range: Range<usize>,
 ) -> Result<Loaded, CommandError> {
     let text = tree.items_as_json(array, range.start as u64..range.end as u64)?;
-    Ok(Loaded { text, excerpt: LoadedPortion::Children(range.start as u64), omitted: 0 })
+    Ok(Loaded { text, excerpt: LoadedContainerPart::Children(range.start as u64), omitted: 0 })
 }
 
 /// Appends to `text` a JSON object that contains only the members named in `patch`.
@@ -266,8 +267,8 @@ fn members(
 ) -> CommandResult {
     text.push(b'{');
     for (name, patch) in patch {
-        let name = quoted(name);
-        let Some(child) = tree.member(object, &name)? else { continue };
+        let name = to_quoted_json_string(name);
+        let Some(child) = tree.read_member(object, &name)? else { continue };
         text.extend(name.iter().chain(b":"));
         match (child, patch) {
             (ChildValue::Long(inner), Value::Object(patch))

@@ -158,7 +158,7 @@ fn push_if_present(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let items: Vec<&[u8]> = args.iter().skip(2).collect();
-    reply.count(cx.list(&args[1]).push_if_present(end, &items)?);
+    reply.unsigned_integer(cx.list(&args[1]).push_if_present(end, &items)?);
     Ok(())
 }
 
@@ -169,7 +169,7 @@ fn push(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let items: Vec<&[u8]> = args.iter().skip(2).collect();
-    reply.count(cx.list(&args[1]).push(end, &items)?);
+    reply.unsigned_integer(cx.list(&args[1]).push(end, &items)?);
     Ok(())
 }
 
@@ -201,7 +201,7 @@ fn pop(
         return Ok(());
     };
     if count.is_some() {
-        reply.array(items.len());
+        reply.array_header(items.len());
     }
     items.iter().for_each(|item| reply.bulk(item));
     Ok(())
@@ -209,7 +209,7 @@ fn pop(
 
 /// `LLEN key`
 fn llen(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.count(cx.list(&args[1]).len()?);
+    reply.unsigned_integer(cx.list(&args[1]).len()?);
     Ok(())
 }
 
@@ -254,7 +254,7 @@ fn lrem(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
         Ok(most) if most > 0 => most,
         _ => usize::MAX,
     };
-    reply.count(cx.list(&args[1]).remove(&args[3], end, most)?);
+    reply.unsigned_integer(cx.list(&args[1]).remove(&args[3], end, most)?);
     Ok(())
 }
 
@@ -271,7 +271,7 @@ fn linsert(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
     match cx.list(&args[1]).insert(side, &args[3], &args[4])? {
         ListInsertOutcome::NoList => reply.integer(0),
         ListInsertOutcome::NoPivot => reply.integer(-1),
-        ListInsertOutcome::Done(length) => reply.count(length),
+        ListInsertOutcome::Done(length) => reply.unsigned_integer(length),
     }
     Ok(())
 }

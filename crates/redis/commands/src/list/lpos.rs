@@ -62,13 +62,13 @@ fn parse_rank(word: &[u8]) -> Result<i64, CommandError> {
 /// `LPOS key element [RANK rank] [COUNT num-matches] [MAXLEN len]`
 fn lpos(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let (search, has_count) = parse(args)?;
-    let found = cx.list(&args[1]).positions(&args[2], &search)?;
+    let found = cx.list(&args[1]).find_positions(&args[2], &search)?;
     match found.first() {
         _ if has_count => {
-            reply.array(found.len());
-            found.into_iter().for_each(|index| reply.count(index));
+            reply.array_header(found.len());
+            found.into_iter().for_each(|index| reply.unsigned_integer(index));
         }
-        Some(index) => reply.count(*index),
+        Some(index) => reply.unsigned_integer(*index),
         None => reply.null(),
     }
     Ok(())

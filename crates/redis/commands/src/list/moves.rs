@@ -60,7 +60,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .only_removes()
         .arity(-3)
         .flags("write blocking")
-        .keys_in(1, -2, 1, "RW access delete")
+        .keys_in_range(1, -2, 1, "RW access delete")
         .docs(
             "Takes the left item of one of several lists, and waits while all are empty",
             "2.0.0",
@@ -71,7 +71,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .only_removes()
         .arity(-3)
         .flags("write blocking")
-        .keys_in(1, -2, 1, "RW access delete")
+        .keys_in_range(1, -2, 1, "RW access delete")
         .docs(
             "Takes the right item of one of several lists, and waits while all are empty",
             "2.0.0",
@@ -293,7 +293,7 @@ fn pop_or_wait(
     let keys: Vec<&[u8]> = args.iter().take(last).skip(1).collect();
     for key in &keys {
         if let Some(items) = cx.list(key).pop(end, 1)? {
-            reply.array(2);
+            reply.array_header(2);
             reply.bulk(key);
             items.iter().for_each(|item| reply.bulk(item));
             return Ok(());
@@ -311,7 +311,7 @@ impl MultiPopArgs<'_, ListEnd> {
     ) -> Result<Outcome, CommandError> {
         for key in &self.keys {
             if let Some(items) = cx.list(key).pop(self.end, self.count)? {
-                reply.array(2);
+                reply.array_header(2);
                 reply.bulk(key);
                 reply.bulk_array(&items);
                 return Ok(Outcome::Item);

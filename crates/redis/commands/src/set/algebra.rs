@@ -33,7 +33,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arity(-3)
         .flags("write denyoom")
         .key(1, "RW update")
-        .keys_in(2, -1, 1, "RO access")
+        .keys_in_range(2, -1, 1, "RO access")
         .docs(
             "Writes the result of SINTER to a key",
             "1.0.0",
@@ -56,7 +56,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arity(-3)
         .flags("write denyoom")
         .key(1, "OW update")
-        .keys_in(2, -1, 1, "RO access")
+        .keys_in_range(2, -1, 1, "RO access")
         .docs(
             "Writes the result of SUNION to a key",
             "1.0.0",
@@ -79,7 +79,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .arity(-3)
         .flags("write denyoom")
         .key(1, "OW update")
-        .keys_in(2, -1, 1, "RO access")
+        .keys_in_range(2, -1, 1, "RO access")
         .docs(
             "Writes the result of SDIFF to a key",
             "1.0.0",
@@ -92,7 +92,7 @@ const fn combining(name: &'static str, run: Handler) -> Command {
     Command::new(name, run)
         .arity(-2)
         .flags("readonly")
-        .keys_in(1, -1, 1, "RO access")
+        .keys_in_range(1, -1, 1, "RO access")
         .tips(&["nondeterministic_output_order"])
         .arguments(&[arg::KEYS])
 }
@@ -149,7 +149,7 @@ fn combine<'k>(
 }
 
 fn show(set: &Set, reply: &mut Reply<'_>) {
-    reply.set(set.len());
+    reply.set_header(set.len());
     set.iter().for_each(|member| reply.bulk(member.as_bytes()));
 }
 
@@ -164,7 +164,7 @@ fn store(
     // The keyspace event is named after the command.
     let event = cx.spec.full_name;
     cx.set(&args[1]).replace(&set, event)?;
-    reply.count(set.len());
+    reply.unsigned_integer(set.len());
     Ok(())
 }
 
@@ -177,7 +177,7 @@ fn sinter(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
 /// `SINTERCARD numkeys key [key …] [LIMIT limit]`
 fn sintercard(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let (keys, limit) = parse_counted(args, None)?;
-    reply.count(combine(cx, Operation::Intersection, keys.iter(), limit)?.len());
+    reply.unsigned_integer(combine(cx, Operation::Intersection, keys.iter(), limit)?.len());
     Ok(())
 }
 
@@ -220,7 +220,7 @@ fn sunion(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
 /// `SUNIONCARD numkeys key [key …] [APPROX] [LIMIT limit]`. The count is exact even with `APPROX`.
 fn sunioncard(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let (keys, limit) = parse_counted(args, Some("APPROX"))?;
-    reply.count(combine(cx, Operation::Union, keys.iter(), limit)?.len());
+    reply.unsigned_integer(combine(cx, Operation::Union, keys.iter(), limit)?.len());
     Ok(())
 }
 
@@ -238,7 +238,7 @@ fn sdiff(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
 /// `SDIFFCARD numkeys key [key …] [LIMIT limit]`
 fn sdiffcard(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let (keys, limit) = parse_counted(args, None)?;
-    reply.count(combine(cx, Operation::Difference, keys.iter(), limit)?.len());
+    reply.unsigned_integer(combine(cx, Operation::Difference, keys.iter(), limit)?.len());
     Ok(())
 }
 

@@ -3,11 +3,11 @@
 use aryavarth_acl::spec::arg;
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_keyspace::handles::NeededElements;
+use aryavarth_keyspace::handles::ElementSelector;
 use aryavarth_resp::{Args, Reply};
 
 use crate::definition::Command;
-use crate::element_scan::{ElementScan, ScannedType, reply_with_page};
+use crate::element_scan::{ElementScan, ScanCollectionType, reply_with_page};
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("sadd", sadd)
@@ -89,19 +89,19 @@ pub(crate) const COMMANDS: &[Command] = &[
 
 /// `SADD key member [member …]`
 fn sadd(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.count(cx.set(&args[1]).add(args.starting_at(2))?);
+    reply.unsigned_integer(cx.set(&args[1]).add(args.starting_at(2))?);
     Ok(())
 }
 
 /// `SREM key member [member …]`
 fn srem(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.count(cx.set(&args[1]).remove(args.starting_at(2))?);
+    reply.unsigned_integer(cx.set(&args[1]).remove(args.starting_at(2))?);
     Ok(())
 }
 
 /// `SMEMBERS key`
 fn smembers(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    cx.set(&args[1]).reply_with_all(reply)
+    cx.set(&args[1]).reply_with_all_members(reply)
 }
 
 /// `SISMEMBER key member`
@@ -114,15 +114,15 @@ fn sismember(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
 fn smismember(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let asked = args.starting_at(2);
     let needed: Vec<&[u8]> = asked.iter().collect();
-    cx.set(&args[1]).with_members(NeededElements::Named(&needed), reply, |members, reply| {
-        reply.array(asked.len());
-        members.contains_each(asked.iter(), |is_member| reply.integer(i64::from(is_member)));
+    cx.set(&args[1]).with_members(ElementSelector::Named(&needed), reply, |members, reply| {
+        reply.array_header(asked.len());
+        members.check_memberships(asked.iter(), |is_member| reply.integer(i64::from(is_member)));
     })
 }
 
 /// `SCARD key`
 fn scard(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.count(cx.set(&args[1]).len()?);
+    reply.unsigned_integer(cx.set(&args[1]).len()?);
     Ok(())
 }
 
@@ -134,7 +134,7 @@ fn smove(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
 
 /// `SSCAN key cursor [MATCH pattern] [COUNT count]`
 fn sscan(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let scan = ElementScan::parse(cx, args, ScannedType::Set)?;
+    let scan = ElementScan::parse(cx, args, ScanCollectionType::Set)?;
     let page = cx.set(&args[1]).with_scan_page(scan.page_request(), |members, extent| {
         let mut page = scan.begin_reply_page(
             members.clone().map(|member| member.as_bytes().to_vec()),

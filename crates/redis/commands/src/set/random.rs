@@ -2,7 +2,7 @@
 use aryavarth_acl::spec::arg;
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_keyspace::handles::NeededElements;
+use aryavarth_keyspace::handles::ElementSelector;
 use aryavarth_keyspace::random::generator;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_types::picks;
@@ -43,7 +43,7 @@ fn spop(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
     let count = parse_optional_pop_count(args)?;
     let members = cx.set(&args[1]).pop(count.unwrap_or(1))?;
     if count.is_some() {
-        reply.set(members.len());
+        reply.set_header(members.len());
     } else if members.is_empty() {
         reply.null();
     }
@@ -57,7 +57,7 @@ fn srandmember(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
     let wanted = match args.get(2) {
         None => {
             return cx.set(&args[1]).with_members(
-                NeededElements::Random(1),
+                ElementSelector::Random(1),
                 reply,
                 |members, reply| {
                     let picked = pick(1, members.len());
@@ -70,18 +70,20 @@ fn srandmember(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
         Some(count) => SampleCount::parse(count)?,
     };
     match wanted {
-        SampleCount::Distinct(count) => {
-            cx.set(&args[1]).with_members(NeededElements::Random(count), reply, |members, reply| {
+        SampleCount::Distinct(count) => cx.set(&args[1]).with_members(
+            ElementSelector::Random(count),
+            reply,
+            |members, reply| {
                 let picked = pick(count, members.len());
-                reply.array(picked.len());
+                reply.array_header(picked.len());
                 picks::select_at_positions(&picked, members)
                     .for_each(|member| reply.bulk(member.as_bytes()));
-            })
-        }
+            },
+        ),
         SampleCount::Repeated(count) => {
             let (set, draws) = cx.set(&args[1]).sample_with_replacement(count)?;
             let members: Vec<Member<'_>> = set.iter().collect();
-            reply.array(draws.count);
+            reply.array_header(draws.count);
             draws.write_reply(cx, members.len(), reply, |position, reply| {
                 reply.bulk(members[position].as_bytes());
             })

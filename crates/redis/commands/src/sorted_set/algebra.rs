@@ -15,7 +15,7 @@ use aryavarth_types::sorted_set::combine::{Aggregate, nan_to_zero};
 use aryavarth_types::table::InsertionOrderedMap;
 use aryavarth_types::types::ValueType;
 
-use super::{Scores, WITHSCORES, replace, show};
+use super::{Scores, WITHSCORES, show, store_sorted_set_and_reply};
 use crate::counts::parse_limit;
 use crate::definition::{Command, Handler};
 use crate::keywords::parse_keyword;
@@ -285,7 +285,7 @@ fn store(
     let combined = read(cx, args, 2, operation, Purpose::Store)?.combine(cx, operation)?;
     // The keyspace event is named after the command.
     let event = cx.spec.full_name;
-    replace(cx, &args[1], &combined, event, reply)
+    store_sorted_set_and_reply(cx, &args[1], &combined, event, reply)
 }
 
 /// `ZUNION numkeys key [key …] [WEIGHTS weight [weight …]] [AGGREGATE SUM | MIN | MAX | COUNT]
@@ -308,7 +308,7 @@ fn zdiff(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
 /// `ZINTERCARD numkeys key [key …] [LIMIT limit]`
 fn zintercard(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let request = read(cx, args, 1, Operation::Intersection, Purpose::Count)?;
-    reply.count(request.combine(cx, Operation::Intersection)?.len());
+    reply.unsigned_integer(request.combine(cx, Operation::Intersection)?.len());
     Ok(())
 }
 

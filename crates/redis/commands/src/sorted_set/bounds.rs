@@ -56,14 +56,14 @@ const fn removing(name: &'static str, run: Handler) -> Command {
 /// `ZCOUNT key min max`
 fn zcount(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let span = scores_between(&args[2], &args[3])?;
-    reply.count(cx.sorted_set(&args[1]).count(&span)?);
+    reply.unsigned_integer(cx.sorted_set(&args[1]).count(&span)?);
     Ok(())
 }
 
 /// `ZLEXCOUNT key min max`
 fn zlexcount(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let span = members_between(&args[2], &args[3])?;
-    reply.count(cx.sorted_set(&args[1]).count(&span)?);
+    reply.unsigned_integer(cx.sorted_set(&args[1]).count(&span)?);
     Ok(())
 }
 
@@ -74,7 +74,7 @@ fn zremrangebyrank(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let span = MemberRange::Ranks(parse_integer(&args[2])?, parse_integer(&args[3])?);
-    reply.count(cx.sorted_set(&args[1]).remove(MembersToRemove::In(span))?);
+    reply.unsigned_integer(cx.sorted_set(&args[1]).remove(MembersToRemove::In(span))?);
     Ok(())
 }
 
@@ -85,7 +85,7 @@ fn zremrangebyscore(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let span = scores_between(&args[2], &args[3])?;
-    reply.count(cx.sorted_set(&args[1]).remove(MembersToRemove::In(span))?);
+    reply.unsigned_integer(cx.sorted_set(&args[1]).remove(MembersToRemove::In(span))?);
     Ok(())
 }
 
@@ -96,6 +96,6 @@ fn zremrangebylex(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let span = members_between(&args[2], &args[3])?;
-    reply.count(cx.sorted_set(&args[1]).remove(MembersToRemove::In(span))?);
+    reply.unsigned_integer(cx.sorted_set(&args[1]).remove(MembersToRemove::In(span))?);
     Ok(())
 }

@@ -2,7 +2,7 @@
 use aryavarth_acl::spec::arg;
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_keyspace::handles::NeededElements;
+use aryavarth_keyspace::handles::ElementSelector;
 use aryavarth_keyspace::handles::draws::OUT_OF_RANGE;
 use aryavarth_keyspace::random::generator;
 use aryavarth_resp::double::write_f64;
@@ -11,7 +11,7 @@ use aryavarth_types::picks;
 
 use super::{Scores, WITHSCORES, show};
 use crate::definition::Command;
-use crate::element_scan::{ElementScan, ScannedType, reply_with_page};
+use crate::element_scan::{ElementScan, ScanCollectionType, reply_with_page};
 use crate::random_elements::SampleCount;
 
 pub(crate) const COMMANDS: &[Command] = &[
@@ -64,7 +64,7 @@ fn zrandmember(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
         Some(SampleCount::Distinct(count)) => count,
         Some(SampleCount::Repeated(count)) => return repeat(cx, &args[1], count, scores, reply),
     };
-    let set = cx.sorted_set(&args[1]).load_members(NeededElements::Random(count))?;
+    let set = cx.sorted_set(&args[1]).load_members(ElementSelector::Random(count))?;
     let picked = picks::sample_distinct(count, set.len(), &mut generator());
     let entries: Vec<(&[u8], f64)> = picks::select_at_positions(&picked, set.iter()).collect();
     match (wanted, entries.first()) {
@@ -92,7 +92,7 @@ fn repeat(
 
 /// `ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]`
 fn zscan(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let scan = ElementScan::parse(cx, args, ScannedType::SortedSet)?;
+    let scan = ElementScan::parse(cx, args, ScanCollectionType::SortedSet)?;
     let page = cx.sorted_set(&args[1]).with_scan_page(scan.page_request(), |entries, extent| {
         let mut page =
             scan.begin_reply_page(entries.clone().map(|(member, _)| member), extent, reply)?;

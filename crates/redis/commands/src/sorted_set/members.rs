@@ -3,7 +3,7 @@
 use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_keyspace::handles::NeededElements;
+use aryavarth_keyspace::handles::ElementSelector;
 use aryavarth_keyspace::handles::sorted_set::{Direction, MembersToRemove};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_types::score;
@@ -11,7 +11,7 @@ use aryavarth_types::sorted_set::{ScoreComparison, ZaddCondition};
 
 use super::presence;
 use crate::definition::Command;
-use crate::keywords::leading_flags;
+use crate::keywords::parse_leading_flags;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("zadd", zadd)
@@ -140,7 +140,7 @@ fn add(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let ([nx, xx, gt, lt, ch, incr], rest) =
-        leading_flags(args.starting_at(2), ["NX", "XX", "GT", "LT", "CH", "INCR"]);
+        parse_leading_flags(args.starting_at(2), ["NX", "XX", "GT", "LT", "CH", "INCR"]);
     let meaning = if incr { Meaning::Increment } else { meaning };
     if rest.is_empty() || !rest.len().is_multiple_of(2) {
         return Err(CommandError::Syntax);
@@ -191,7 +191,7 @@ pub(crate) fn add_members_and_reply(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let changes = cx.sorted_set(key).add(members, condition)?;
-    reply.count(match answer {
+    reply.unsigned_integer(match answer {
         ZaddReply::Added => changes.added,
         ZaddReply::Changed => changes.total(),
     });
@@ -200,13 +200,15 @@ pub(crate) fn add_members_and_reply(
 
 /// `ZREM key member [member …]`
 fn zrem(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.count(cx.sorted_set(&args[1]).remove(MembersToRemove::Named(args.starting_at(2)))?);
+    reply.unsigned_integer(
+        cx.sorted_set(&args[1]).remove(MembersToRemove::Named(args.starting_at(2)))?,
+    );
     Ok(())
 }
 
 /// `ZCARD key`
 fn zcard(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.count(cx.sorted_set(&args[1]).len()?);
+    reply.unsigned_integer(cx.sorted_set(&args[1]).len()?);
     Ok(())
 }
 
@@ -227,8 +229,8 @@ fn show_score(score: Option<f64>, reply: &mut Reply<'_>) {
 fn zmscore(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let members: Vec<&[u8]> = args.iter().skip(2).collect();
     let scores =
-        cx.sorted_set(&args[1]).load_members(NeededElements::Named(&members))?.scores(&members);
-    reply.array(scores.len());
+        cx.sorted_set(&args[1]).load_members(ElementSelector::Named(&members))?.scores(&members);
+    reply.array_header(scores.len());
     scores.into_iter().for_each(|score| show_score(score, reply));
     Ok(())
 }
@@ -257,11 +259,11 @@ fn rank(
     };
     match cx.sorted_set(&args[1]).rank(&args[2], direction)? {
         Some((rank, score)) if has_score => {
-            reply.array(2);
-            reply.count(rank);
+            reply.array_header(2);
+            reply.unsigned_integer(rank);
             reply.double(score);
         }
-        Some((rank, _)) => reply.count(rank),
+        Some((rank, _)) => reply.unsigned_integer(rank),
         None if has_score => reply.null_array(),
         None => reply.null(),
     }

@@ -44,13 +44,13 @@ impl Scores {
     /// Begins a reply with `count` members.
     fn header(self, count: usize, reply: &mut Reply<'_>) {
         let is_flat = self == Scores::Shown && reply.protocol() == Protocol::Two;
-        reply.array(if is_flat { 2 * count } else { count });
+        reply.array_header(if is_flat { 2 * count } else { count });
     }
 
     /// Adds a member to a reply. In RESP3, a member and its score are nested as a pair.
     fn show(self, (member, score): (&[u8], f64), reply: &mut Reply<'_>) {
         if self == Scores::Shown && reply.protocol() == Protocol::Three {
-            reply.array(2);
+            reply.array_header(2);
         }
         reply.bulk(member);
         if self == Scores::Shown {
@@ -60,7 +60,7 @@ impl Scores {
 }
 
 /// Overwrites `key` with a sorted set, and replies with its size.
-pub(crate) fn replace(
+pub(crate) fn store_sorted_set_and_reply(
     cx: &mut Context<'_, '_>,
     key: &[u8],
     set: &SortedSet,
@@ -68,7 +68,7 @@ pub(crate) fn replace(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     cx.sorted_set(key).replace(set, event)?;
-    reply.count(set.len());
+    reply.unsigned_integer(set.len());
     Ok(())
 }
 
@@ -84,9 +84,9 @@ fn show<'m>(
 
 /// Replies with a nested `[member, score]` pair for each member, even in RESP2.
 fn show_pairs(entries: &[(Vec<u8>, f64)], reply: &mut Reply<'_>) {
-    reply.array(entries.len());
+    reply.array_header(entries.len());
     for (member, score) in entries {
-        reply.array(2);
+        reply.array_header(2);
         reply.bulk(member);
         reply.double(*score);
     }
@@ -94,14 +94,14 @@ fn show_pairs(entries: &[(Vec<u8>, f64)], reply: &mut Reply<'_>) {
 
 /// Parses a range of scores.
 fn scores_between(min: &[u8], max: &[u8]) -> Result<MemberRange<'static>, CommandError> {
-    let interval = Interval::parse_scores(min, max);
+    let interval = Interval::parse_score_range(min, max);
     interval.map(MemberRange::Scores).ok_or(CommandError::text("ERR min or max is not a float"))
 }
 
 /// Parses a lexicographic range of members.
 fn members_between<'a>(min: &'a [u8], max: &'a [u8]) -> Result<MemberRange<'a>, CommandError> {
     let error = CommandError::text("ERR min or max not valid string range item");
-    Interval::parse_members(min, max).map(MemberRange::Members).ok_or(error)
+    Interval::parse_lex_range(min, max).map(MemberRange::Members).ok_or(error)
 }
 
 /// Parses the argument at index `number` as `MIN` or `MAX`.

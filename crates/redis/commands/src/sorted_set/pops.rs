@@ -49,7 +49,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .only_removes()
         .arity(-3)
         .flags("write fast blocking")
-        .keys_in(1, -2, 1, "RW access delete")
+        .keys_in_range(1, -2, 1, "RW access delete")
         .docs(
             "Takes the lowest member of one of several sorted sets, or waits for one",
             "5.0.0",
@@ -60,7 +60,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         .only_removes()
         .arity(-3)
         .flags("write fast blocking")
-        .keys_in(1, -2, 1, "RW access delete")
+        .keys_in_range(1, -2, 1, "RW access delete")
         .docs(
             "Takes the highest member of one of several sorted sets, or waits for one",
             "5.0.0",
@@ -125,7 +125,7 @@ fn pop_from_one(
 ) -> CommandResult {
     let count = parse_optional_pop_count(args)?;
     let Some(popped) = pop(cx, &[&args[1]], end, count.unwrap_or(1))? else {
-        reply.array(0);
+        reply.array_header(0);
         return Ok(());
     };
     if count.is_some() {
@@ -133,7 +133,7 @@ fn pop_from_one(
         return Ok(());
     }
     // Without a count argument, the reply is a flat array rather than nested pairs, even in RESP3.
-    reply.array(2 * popped.entries.len());
+    reply.array_header(2 * popped.entries.len());
     for (member, score) in popped.entries() {
         reply.bulk(member);
         reply.double(score);
@@ -163,7 +163,7 @@ fn pop_or_wait(
     let Some(popped) = pop(cx, &keys, end, 1)? else {
         return cx.wait_for_keys(&keys, timeout, NullReplyKind::Array, reply);
     };
-    reply.array(1 + 2 * popped.entries.len());
+    reply.array_header(1 + 2 * popped.entries.len());
     reply.bulk(popped.key);
     for (member, score) in popped.entries() {
         reply.bulk(member);
@@ -173,7 +173,7 @@ fn pop_or_wait(
 }
 
 fn show_with_key(popped: &Popped<'_>, reply: &mut Reply<'_>) {
-    reply.array(2);
+    reply.array_header(2);
     reply.bulk(popped.key);
     show_pairs(&popped.entries, reply);
 }

@@ -5,7 +5,7 @@ use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_keyspace::handles::sorted_set::{Direction, MemberRange, MemberSlice};
 use aryavarth_resp::{Args, Reply};
 
-use super::{Scores, WITHSCORES, members_between, replace, scores_between};
+use super::{Scores, WITHSCORES, members_between, scores_between, store_sorted_set_and_reply};
 use crate::definition::{Command, Handler};
 
 pub(crate) const COMMANDS: &[Command] = &[
@@ -242,5 +242,5 @@ fn zrevrangebylex(
 fn zrangestore(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let (slice, _) = parse(args.starting_at(3), ImpliedOptions::OPEN, Purpose::Store)?;
     let selected = cx.sorted_set(&args[2]).slice(&slice)?;
-    replace(cx, &args[1], &selected, "zrangestore", reply)
+    store_sorted_set_and_reply(cx, &args[1], &selected, "zrangestore", reply)
 }

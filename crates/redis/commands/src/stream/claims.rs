@@ -1,10 +1,10 @@
 //! `XCLAIM` and `XAUTOCLAIM`, which transfer pending entries to another consumer.
 
-use aryavarth_acl::spec::{Properties, arg};
+use aryavarth_acl::spec::{CommandProperties, arg};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, truncate_for_error};
 use aryavarth_keyspace::handles::stream::ClaimOptions;
-use aryavarth_resp::{Args, CountedItems, Reply};
+use aryavarth_resp::{Args, Reply, ReplyItemBuffer};
 use aryavarth_types::integer;
 use aryavarth_types::stream::{Entry, StreamId};
 use aryavarth_types::time_to_live::CurrentTime;
@@ -14,7 +14,7 @@ use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("xautoclaim", xautoclaim)
-        .property(Properties::ADDS_NO_STREAM_ENTRIES)
+        .property(CommandProperties::ADDS_NO_STREAM_ENTRIES)
         .arity(-6)
         .flags("write fast")
         .key(1, "RW delete")
@@ -34,8 +34,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             arg::token("justid", "JUSTID").optional(),
         ]),
     Command::new("xclaim", xclaim)
-        .property(Properties::ADDS_NO_STREAM_ENTRIES)
-        .property(Properties::ADDS_RECORDS)
+        .property(CommandProperties::ADDS_NO_STREAM_ENTRIES)
+        .property(CommandProperties::ADDS_RECORDS)
         .arity(-6)
         .flags("write fast")
         .key(1, "RW update")
@@ -67,15 +67,15 @@ fn write_claimed(reply: &mut Reply<'_>, entry: &Entry<'_>, claim: &ClaimOptions)
 /// `XCLAIM key group consumer min-idle-time id … [IDLE milliseconds] [TIME milliseconds]
 /// [RETRYCOUNT count] [FORCE] [JUSTID] [LASTID id]`
 fn xclaim(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    if let Some(release) = release::parse_from_xclaim(args) {
-        let ids = cx.stream(&args[1]).group(&args[2]).release(|| Ok(release))?;
-        reply.array(ids.len());
+    if let Some(release) = release::parse_xclaim_as_xnack(args) {
+        let ids = cx.stream(&args[1]).group(&args[2]).release_pending_entries(|| Ok(release))?;
+        reply.array_header(ids.len());
         ids.into_iter().for_each(|id| write_id(reply, id));
         return Ok(());
     }
     let ids: Vec<_> = args.iter().skip(5).map_while(|text| StreamId::parse(text, 0).ok()).collect();
     let now = cx.ttl_base_time();
-    let mut claimed = CountedItems::new(reply);
+    let mut claimed = ReplyItemBuffer::new(reply);
     // This exact order of options identifies an `XCLAIM` from a rewritten append-only file. Such a
     // file lists every pending ID, even if the entry has been deleted.
     let is_rewritten =
@@ -170,16 +170,16 @@ fn xautoclaim(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
         at += 1;
     }
     let mut stream = cx.stream(&args[1]);
-    let mut claimed = CountedItems::new(reply);
+    let mut claimed = ReplyItemBuffer::new(reply);
     let take = |entry: &Entry<'_>, claim: &ClaimOptions| {
         write_claimed(&mut claimed.next_item(), entry, claim)
     };
     let (next, deleted) =
-        stream.group(&args[2]).claim_from(&args[3], (start, count), &claim, take)?;
-    reply.array(3);
+        stream.group(&args[2]).auto_claim(&args[3], (start, count), &claim, take)?;
+    reply.array_header(3);
     write_id(reply, next);
     claimed.write_array(reply);
-    reply.array(deleted.len());
+    reply.array_header(deleted.len());
     deleted.into_iter().for_each(|id| write_id(reply, id));
     Ok(())
 }

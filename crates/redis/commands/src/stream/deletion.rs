@@ -1,7 +1,7 @@
 //! `XDELEX` and `XACKDEL`, which delete stream entries and let the client choose how to treat
 //! entries that consumer groups still reference.
 
-use aryavarth_acl::spec::Properties;
+use aryavarth_acl::spec::CommandProperties;
 use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
@@ -15,7 +15,7 @@ use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("xackdel", xackdel)
-        .property(Properties::ADDS_NO_STREAM_ENTRIES)
+        .property(CommandProperties::ADDS_NO_STREAM_ENTRIES)
         .only_removes()
         .arity(-6)
         .flags("write fast")
@@ -27,7 +27,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::KEY, arg::string("group"), POLICY, IDS]),
     Command::new("xdelex", xdelex)
-        .property(Properties::ADDS_NO_STREAM_ENTRIES)
+        .property(CommandProperties::ADDS_NO_STREAM_ENTRIES)
         .only_removes()
         .arity(-5)
         .flags("write fast")
@@ -103,7 +103,7 @@ fn write_outcomes(
     ids: Args<'_>,
     outcomes: Option<Vec<EntryDeletionOutcome>>,
 ) {
-    reply.array(ids.len());
+    reply.array_header(ids.len());
     for outcome in outcomes.unwrap_or_else(|| vec![EntryDeletionOutcome::NotFound; ids.len()]) {
         reply.integer(match outcome {
             EntryDeletionOutcome::NotFound => -1,

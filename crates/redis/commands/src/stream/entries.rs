@@ -1,7 +1,7 @@
 //! Commands that add, read and remove stream entries: `XADD`, `XDEL`, `XLEN`, `XRANGE`,
 //! `XREVRANGE`, `XSETID` and `XTRIM`.
 
-use aryavarth_acl::spec::Properties;
+use aryavarth_acl::spec::CommandProperties;
 use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
@@ -41,7 +41,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             arg::FIELDS_AND_VALUES,
         ]),
     Command::new("xdel", xdel)
-        .property(Properties::ADDS_NO_STREAM_ENTRIES)
+        .property(CommandProperties::ADDS_NO_STREAM_ENTRIES)
         .only_removes()
         .arity(-3)
         .flags("write fast")
@@ -94,7 +94,7 @@ pub(crate) const COMMANDS: &[Command] = &[
             arg::string("max_deleted_entry_id").token("MAXDELETEDID").optional().since("7.0.0"),
         ]),
     Command::new("xtrim", xtrim)
-        .property(Properties::ADDS_NO_STREAM_ENTRIES)
+        .property(CommandProperties::ADDS_NO_STREAM_ENTRIES)
         .only_removes()
         .arity(-4)
         .flags("write")
@@ -140,7 +140,7 @@ fn xadd(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
     }
     let AddOrTrimOptions { id, trim, policy, missing, producer, .. } = options;
     let entry = NewEntry { id, now: unix_millis(cx), fields: &fields, trim, policy, missing };
-    let added = match producer.map(|it| it.message(cx, &fields)).transpose()? {
+    let added = match producer.map(|it| it.idempotent_message(cx, &fields)).transpose()? {
         Some(message) => cx.stream(&args[1]).add_idempotent(&entry, &message)?,
         None => cx.stream(&args[1]).add(&entry)?,
     };
@@ -153,7 +153,7 @@ fn xadd(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
 
 /// `XDEL key id …`
 fn xdel(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.count(cx.stream(&args[1]).remove(|| parse_ids(args.starting_at(2)))?);
+    reply.unsigned_integer(cx.stream(&args[1]).remove(|| parse_ids(args.starting_at(2)))?);
     Ok(())
 }
 
@@ -164,7 +164,7 @@ pub(super) fn parse_ids(args: Args<'_>) -> Result<Vec<StreamId>, CommandError> {
 
 /// `XLEN key`
 fn xlen(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.count(cx.stream(&args[1]).len()?);
+    reply.unsigned_integer(cx.stream(&args[1]).len()?);
     Ok(())
 }
 
@@ -205,7 +205,7 @@ fn range(
         if count == 0 { reply.null_array() } else { write_entries(reply, entries) }
     })?;
     if found.is_none() {
-        reply.array(0);
+        reply.array_header(0);
     }
     Ok(())
 }
@@ -249,6 +249,6 @@ const BELOW_GIVEN_DELETED: CommandError = CommandError::text(
 /// `XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count] [KEEPREF|DELREF|ACKED]`
 fn xtrim(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let options = AddOrTrimOptions::parse(args, TrimCommand::Trim, block_size(cx))?;
-    reply.count(cx.stream(&args[1]).trim(options.trim, options.policy)?);
+    reply.unsigned_integer(cx.stream(&args[1]).trim(options.trim, options.policy)?);
     Ok(())
 }

@@ -1,10 +1,10 @@
 //! `XGROUP`, which manages consumer groups, and `XACK`, which acknowledges delivered entries.
 
 use aryavarth_acl::spec::arg::{self, Argument};
-use aryavarth_acl::spec::{Properties, SpecialCommand};
+use aryavarth_acl::spec::{CommandProperties, SpecialCommand};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
-use aryavarth_keyspace::handles::stream::OnMissingStream;
+use aryavarth_keyspace::handles::stream::MissingStreamPolicy;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_types::stream::StreamId;
 
@@ -14,7 +14,7 @@ use crate::help;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("xack", xack)
-        .property(Properties::ADDS_NO_STREAM_ENTRIES)
+        .property(CommandProperties::ADDS_NO_STREAM_ENTRIES)
         .only_removes()
         .arity(-4)
         .flags("write fast")
@@ -34,7 +34,7 @@ pub(crate) const COMMANDS: &[Command] = &[
 
 const SUBCOMMANDS: &[Command] = &[
     Command::new("xgroup|create", create)
-        .property(Properties::ADDS_NO_STREAM_ENTRIES)
+        .property(CommandProperties::ADDS_NO_STREAM_ENTRIES)
         .arity(-5)
         .flags("write denyoom")
         .key(2, "RW insert")
@@ -51,7 +51,7 @@ const SUBCOMMANDS: &[Command] = &[
             ENTRIES_READ,
         ]),
     Command::new("xgroup|createconsumer", create_consumer)
-        .property(Properties::ADDS_NO_STREAM_ENTRIES)
+        .property(CommandProperties::ADDS_NO_STREAM_ENTRIES)
         .arity(5)
         .flags("write denyoom")
         .key(2, "RW insert")
@@ -62,7 +62,7 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(CONSUMER),
     Command::new("xgroup|delconsumer", delete_consumer)
-        .property(Properties::ADDS_NO_STREAM_ENTRIES)
+        .property(CommandProperties::ADDS_NO_STREAM_ENTRIES)
         .only_removes()
         .arity(5)
         .flags("write")
@@ -85,7 +85,7 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::KEY, arg::string("groupname")]),
     Command::new("xgroup|help", |cx, _, reply| help::reply_with_help(cx.spec, SUBCOMMANDS, reply))
-        .special(SpecialCommand::Help)
+        .special_case(SpecialCommand::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of XGROUP", "5.0.0", "O(1)"),
@@ -110,17 +110,17 @@ const NEGATIVE_COUNT: CommandError =
 
 /// The options of `XGROUP CREATE` and `XGROUP SETID`.
 struct Options {
-    missing: OnMissingStream,
+    missing: MissingStreamPolicy,
     entries_read: Option<u64>,
 }
 
 impl Options {
     fn parse(args: Args<'_>) -> Result<Options, CommandError> {
-        let mut options = Options { missing: OnMissingStream::Leave, entries_read: None };
+        let mut options = Options { missing: MissingStreamPolicy::Leave, entries_read: None };
         let mut at = 5;
         while at < args.len() {
             if args.matches_keyword(at, "MKSTREAM") && args.matches_keyword(1, "CREATE") {
-                options.missing = OnMissingStream::Create;
+                options.missing = MissingStreamPolicy::Create;
             } else if args.matches_keyword(at, "ENTRIESREAD") && at + 1 < args.len() {
                 at += 1;
                 options.entries_read = match parse_integer(&args[at])? {
@@ -162,7 +162,7 @@ fn set_id(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
 
 /// `XGROUP DESTROY key group`: clients that are blocked reading from the group receive an error.
 fn destroy(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.count(usize::from(cx.stream(&args[2]).group(&args[3]).destroy()?));
+    reply.unsigned_integer(usize::from(cx.stream(&args[2]).group(&args[3]).destroy()?));
     Ok(())
 }
 
@@ -172,7 +172,8 @@ fn create_consumer(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    reply.count(usize::from(cx.stream(&args[2]).group(&args[3]).add_consumer(&args[4])?));
+    reply
+        .unsigned_integer(usize::from(cx.stream(&args[2]).group(&args[3]).add_consumer(&args[4])?));
     Ok(())
 }
 
@@ -183,13 +184,14 @@ fn delete_consumer(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    reply.count(cx.stream(&args[2]).group(&args[3]).remove_consumer(&args[4])?);
+    reply.unsigned_integer(cx.stream(&args[2]).group(&args[3]).remove_consumer(&args[4])?);
     Ok(())
 }
 
 /// `XACK key group id …`
 fn xack(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply
-        .count(cx.stream(&args[1]).group(&args[2]).acknowledge(|| parse_ids(args.starting_at(3)))?);
+    reply.unsigned_integer(
+        cx.stream(&args[1]).group(&args[2]).acknowledge(|| parse_ids(args.starting_at(3)))?,
+    );
     Ok(())
 }

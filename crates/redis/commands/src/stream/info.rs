@@ -4,7 +4,7 @@ use aryavarth_acl::spec::{SpecialCommand, arg};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_keyspace::handles::stream::{
-    EntryRange, NeededStreamPart, decode_groups, no_such_group_error,
+    EntryRange, StreamLoadScope, decode_groups, no_such_group_error,
 };
 use aryavarth_resp::{Args, Reply};
 use aryavarth_types::stream::{Group, Groups, Stream, StreamBounds, StreamId};
@@ -43,7 +43,7 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::KEY]),
     Command::new("xinfo|help", |cx, _, reply| help::reply_with_help(cx.spec, SUBCOMMANDS, reply))
-        .special(SpecialCommand::Help)
+        .special_case(SpecialCommand::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of XINFO", "5.0.0", "O(1)"),
@@ -62,17 +62,17 @@ const SUBCOMMANDS: &[Command] = &[
 /// `XINFO CONSUMERS key group`
 fn consumers(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let now = cx.ttl_base_time().time;
-    let (_, mut groups) = open(cx, &args[2], &[NeededStreamPart::Consumers(&args[3])])?;
+    let (_, mut groups) = open(cx, &args[2], &[StreamLoadScope::Consumers(&args[3])])?;
     let group = groups.remove(&args[3]).ok_or_else(|| no_such_group_error(&args[2], &args[3]))?;
-    reply.array(group.consumer_count());
+    reply.array_header(group.consumer_count());
     let consumers = group.consumers.iter().zip(group.pending_counts());
-    for (consumer, pending) in consumers.filter(|(it, _)| !it.holds_released_entries()) {
-        reply.map(4);
-        reply.field("name").bulk(&consumer.name);
-        reply.field("pending").count(pending);
-        reply.field("idle").integer(now.saturating_sub(consumer.seen_at).max(0));
+    for (consumer, pending) in consumers.filter(|(it, _)| !it.holds_nacked_entries()) {
+        reply.map_header(4);
+        reply.map_key("name").bulk(&consumer.name);
+        reply.map_key("pending").unsigned_integer(pending);
+        reply.map_key("idle").integer(now.saturating_sub(consumer.seen_at).max(0));
         reply
-            .field("inactive")
+            .map_key("inactive")
             .integer(consumer.active_at.map_or(-1, |active_at| now.saturating_sub(active_at)));
     }
     Ok(())
@@ -81,13 +81,13 @@ fn consumers(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
 /// `XINFO GROUPS key`
 fn groups(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let (extent, groups) =
-        open(cx, &args[2], &[NeededStreamPart::FirstEntry, NeededStreamPart::GroupTotals])?;
-    reply.array(groups.len());
+        open(cx, &args[2], &[StreamLoadScope::FirstEntry, StreamLoadScope::GroupTotals])?;
+    reply.array_header(groups.len());
     for (name, group) in &groups {
-        reply.map(6);
-        reply.field("name").bulk(name);
-        reply.field("consumers").count(group.consumer_count());
-        reply.field("pending").count(group.pending_count());
+        reply.map_header(6);
+        reply.map_key("name").bulk(name);
+        reply.map_key("consumers").unsigned_integer(group.consumer_count());
+        reply.map_key("pending").unsigned_integer(group.pending_count());
         write_progress(&extent, group, reply);
     }
     Ok(())
@@ -96,7 +96,7 @@ fn groups(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
 fn open(
     cx: &mut Context<'_, '_>,
     key: &[u8],
-    needed: &[NeededStreamPart<'_>],
+    needed: &[StreamLoadScope<'_>],
 ) -> Result<(StreamBounds, Groups), CommandError> {
     let found = cx.stream(key).with_loaded_parts(needed, |stream| {
         (StreamBounds::from_stream(stream), decode_groups(stream))
@@ -108,9 +108,9 @@ fn open(
 /// Writes the three fields that describe a group's progress: `last-delivered-id`, `entries-read`
 /// and `lag` (the number of unread entries).
 fn write_progress(extent: &StreamBounds, group: &Group, reply: &mut Reply<'_>) {
-    write_id(reply.field("last-delivered-id"), group.last_id);
-    reply.field("entries-read").integer_or_null(group.entries_read.map(|read| read as i64));
-    reply.field("lag").integer_or_null(extent.lag(group));
+    write_id(reply.map_key("last-delivered-id"), group.last_id);
+    reply.map_key("entries-read").integer_or_null(group.entries_read.map(|read| read as i64));
+    reply.map_key("lag").integer_or_null(extent.lag(group));
 }
 
 /// How many entries `XINFO STREAM FULL` shows by default.
@@ -121,22 +121,22 @@ fn stream(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     let now = cx.ttl_base_time();
     let start = reply.buffer().len();
     let time = unix_millis(cx);
-    let totals = NeededStreamPart::MessageTotals(time);
+    let totals = StreamLoadScope::MessageTotals(time);
     // Errors about the key take precedence over invalid options, so a parse error is only reported
     // after the stream has been opened.
-    let needed: &[NeededStreamPart<'_>] = match parse_full(args) {
+    let needed: &[StreamLoadScope<'_>] = match parse_full(args) {
         Ok(None) => &[
-            NeededStreamPart::FirstEntry,
-            NeededStreamPart::Groups,
-            NeededStreamPart::LastEntry,
+            StreamLoadScope::FirstEntry,
+            StreamLoadScope::Groups,
+            StreamLoadScope::LastEntry,
             totals,
         ],
         Ok(Some(count)) => {
             let entries = EntryRange::starting_at(StreamId::MIN, count);
             &[
-                NeededStreamPart::LastEntry,
-                NeededStreamPart::Range(entries),
-                NeededStreamPart::FirstPending(count),
+                StreamLoadScope::LastEntry,
+                StreamLoadScope::Range(entries),
+                StreamLoadScope::FirstPending(count),
                 totals,
             ]
         }
@@ -177,30 +177,30 @@ fn parse_full(args: Args<'_>) -> Result<Option<usize>, CommandError> {
 /// of `XINFO STREAM`. The idempotent producer fields are added only if the stream has used that
 /// feature, because older clients parse the reply by position.
 fn write_summary(reply: &mut Reply<'_>, stream: &Stream<'_>, fields: usize, time: u64) {
-    reply.map(fields + stream.producers.as_ref().map_or(0, |_| 6));
-    reply.field("length").count(stream.count());
-    reply.field("radix-tree-keys").count(stream.block_count());
-    reply.field("radix-tree-nodes").count(stream.node_count());
-    write_id(reply.field("last-generated-id"), stream.last_id);
-    write_id(reply.field("max-deleted-entry-id"), stream.max_deleted_id);
-    reply.field("entries-added").integer(stream.entries_added as i64);
+    reply.map_header(fields + stream.producers.as_ref().map_or(0, |_| 6));
+    reply.map_key("length").unsigned_integer(stream.count());
+    reply.map_key("radix-tree-keys").unsigned_integer(stream.block_count());
+    reply.map_key("radix-tree-nodes").unsigned_integer(stream.radix_node_count());
+    write_id(reply.map_key("last-generated-id"), stream.last_id);
+    write_id(reply.map_key("max-deleted-entry-id"), stream.max_deleted_id);
+    reply.map_key("entries-added").integer(stream.entries_added as i64);
     write_id(
-        reply.field("recorded-first-entry-id"),
+        reply.map_key("recorded-first-entry-id"),
         stream.first().map_or(StreamId::MIN, |entry| entry.id),
     );
     if let Some(producers) = &stream.producers {
-        let tracked = producers.tracked_counts(time);
-        reply.field("idmp-duration").integer(producers.retention.seconds as i64);
-        reply.field("idmp-maxsize").integer(producers.retention.max_size as i64);
-        reply.field("pids-tracked").count(tracked.producers);
-        reply.field("iids-tracked").count(tracked.messages);
-        reply.field("iids-added").integer(producers.added as i64);
-        reply.field("iids-duplicates").integer(producers.duplicates as i64);
+        let tracked = producers.unexpired_counts(time);
+        reply.map_key("idmp-duration").integer(producers.retention.seconds as i64);
+        reply.map_key("idmp-maxsize").integer(producers.retention.max_size as i64);
+        reply.map_key("pids-tracked").unsigned_integer(tracked.producers);
+        reply.map_key("iids-tracked").unsigned_integer(tracked.messages);
+        reply.map_key("iids-added").integer(producers.added as i64);
+        reply.map_key("iids-duplicates").integer(producers.duplicates as i64);
     }
 }
 
 fn write_ends(reply: &mut Reply<'_>, stream: &Stream<'_>, groups: usize) {
-    reply.field("groups").count(groups);
+    reply.map_key("groups").unsigned_integer(groups);
     for (name, entry) in [("first-entry", stream.first()), ("last-entry", stream.last())] {
         reply.bulk(name.as_bytes());
         match entry {
@@ -221,20 +221,20 @@ fn write_all(
     reply.bulk(b"entries");
     let entries: Vec<_> = stream.range(StreamId::MIN, StreamId::MAX).take(count).collect();
     write_entries(reply, &entries);
-    reply.field("groups").array(groups.len());
+    reply.map_key("groups").array_header(groups.len());
     let extent = StreamBounds::from_stream(stream);
     for (name, group) in groups {
-        let released = group.released_count();
-        reply.map(7 + usize::from(released > 0));
-        reply.field("name").bulk(name);
+        let released = group.nacked_entry_count();
+        reply.map_header(7 + usize::from(released > 0));
+        reply.map_key("name").bulk(name);
         write_progress(&extent, group, reply);
-        reply.field("pel-count").count(group.pending_count());
+        reply.map_key("pel-count").unsigned_integer(group.pending_count());
         if released > 0 {
-            reply.field("nacked-count").count(released);
+            reply.map_key("nacked-count").unsigned_integer(released);
         }
-        reply.field("pending").array(group.pending_count().min(count));
+        reply.map_key("pending").array_header(group.pending_count().min(count));
         for (id, pending) in group.pending.iter().take(count) {
-            reply.array(4);
+            reply.array_header(4);
             write_id(reply, *id);
             let owner = group.owner(pending);
             reply.bulk(owner.unwrap_or_default());
@@ -246,24 +246,23 @@ fn write_all(
 }
 
 fn write_consumers(reply: &mut Reply<'_>, group: &Group, (count, now): (usize, CurrentTime)) {
-    reply.field("consumers").array(group.consumer_count());
+    reply.map_key("consumers").array_header(group.consumer_count());
     let counts = group.pending_counts();
     let mut loaded = vec![Vec::new(); group.consumers.len()];
     group.pending.iter().for_each(|(id, pending)| loaded[pending.consumer].push((id, pending)));
     let consumers = group.consumers.iter().zip(loaded).enumerate();
-    for (place, (consumer, pending)) in
-        consumers.filter(|(_, (it, _))| !it.holds_released_entries())
+    for (place, (consumer, pending)) in consumers.filter(|(_, (it, _))| !it.holds_nacked_entries())
     {
-        reply.map(5);
-        reply.field("name").bulk(&consumer.name);
-        reply.field("seen-time").integer(consumer.seen_at.saturating_sub(now.deviation));
+        reply.map_header(5);
+        reply.map_key("name").bulk(&consumer.name);
+        reply.map_key("seen-time").integer(consumer.seen_at.saturating_sub(now.deviation));
         reply.bulk(b"active-time");
         let active_at = consumer.active_at.map(|time| time.saturating_sub(now.deviation));
         reply.integer(active_at.unwrap_or(-1));
-        reply.field("pel-count").count(counts[place]);
-        reply.field("pending").array(counts[place].min(count));
+        reply.map_key("pel-count").unsigned_integer(counts[place]);
+        reply.map_key("pending").array_header(counts[place].min(count));
         for (id, pending) in pending.into_iter().take(count) {
-            reply.array(3);
+            reply.array_header(3);
             write_id(reply, *id);
             reply.integer(pending.delivered_at.saturating_sub(now.deviation));
             reply.integer(pending.deliveries);

@@ -52,14 +52,14 @@ fn write_id(reply: &mut Reply<'_>, id: StreamId) {
 }
 
 fn write_entry(reply: &mut Reply<'_>, entry: &Entry<'_>) {
-    reply.array(2);
+    reply.array_header(2);
     write_content(reply, entry);
 }
 
 /// Writes the id and the fields of an entry.
 fn write_content(reply: &mut Reply<'_>, entry: &Entry<'_>) {
     write_id(reply, entry.id);
-    reply.array(2 * entry.count);
+    reply.array_header(2 * entry.count);
     for item in entry.fields() {
         match item {
             Item::Integer(number) => reply.bulk(integer::IntegerText::from_i64(number).as_bytes()),
@@ -69,6 +69,6 @@ fn write_content(reply: &mut Reply<'_>, entry: &Entry<'_>) {
 }
 
 fn write_entries(reply: &mut Reply<'_>, entries: &[Entry<'_>]) {
-    reply.array(entries.len());
+    reply.array_header(entries.len());
     entries.iter().for_each(|entry| write_entry(reply, entry));
 }

@@ -5,7 +5,7 @@ use aryavarth_acl::spec::arg;
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_keyspace::handles::stream::{
-    NeededStreamPart, PendingRange, decode_groups, no_group_error,
+    PendingRange, StreamLoadScope, decode_groups, no_such_key_or_group_error,
 };
 use aryavarth_resp::{Args, Reply};
 use aryavarth_types::integer;
@@ -45,12 +45,13 @@ fn xpending(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
     let now = cx.ttl_base_time().time;
     let range = parse_range(args, now)?;
     let needed = match &range {
-        None => NeededStreamPart::PendingEnds(&args[2]),
-        Some(range) => NeededStreamPart::PendingRange(&args[2], range),
+        None => StreamLoadScope::PendingEnds(&args[2]),
+        Some(range) => StreamLoadScope::PendingRange(&args[2], range),
     };
     let groups = cx.stream(&args[1]).with_loaded_parts(&[needed], decode_groups)?;
     let mut groups = groups.transpose()?.unwrap_or_default();
-    let group = groups.remove(&args[2]).ok_or_else(|| no_group_error(&args[1], &args[2]))?;
+    let group =
+        groups.remove(&args[2]).ok_or_else(|| no_such_key_or_group_error(&args[1], &args[2]))?;
     match range {
         None => summarize(&group, reply),
         Some(range) => list(&group, &range, now, reply),
@@ -61,8 +62,8 @@ fn xpending(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
 /// Replies with the total number of pending entries, the lowest and highest pending ID, and a count
 /// for each consumer that owns any.
 fn summarize(group: &Group, reply: &mut Reply<'_>) {
-    reply.array(4);
-    reply.count(group.pending_count());
+    reply.array_header(4);
+    reply.unsigned_integer(group.pending_count());
     let ends = group.pending.first_key_value().zip(group.pending.last_key_value());
     let Some(((first, _), (last, _))) = ends else {
         reply.null();
@@ -76,11 +77,11 @@ fn summarize(group: &Group, reply: &mut Reply<'_>) {
         .consumers
         .iter()
         .zip(counts)
-        .filter(|(it, count)| *count > 0 && !it.holds_released_entries());
+        .filter(|(it, count)| *count > 0 && !it.holds_nacked_entries());
     let owners: Vec<_> = owners.collect();
-    reply.array(owners.len());
+    reply.array_header(owners.len());
     for (consumer, count) in owners {
-        reply.array(2);
+        reply.array_header(2);
         reply.bulk(&consumer.name);
         reply.bulk(integer::IntegerText::from_u64(count as u64).as_bytes());
     }
@@ -89,12 +90,12 @@ fn summarize(group: &Group, reply: &mut Reply<'_>) {
 fn list(group: &Group, range: &PendingRange<'_>, now: i64, reply: &mut Reply<'_>) {
     let pending = group.pending.range(range.from..).take_while(|(id, _)| **id <= range.to);
     let pending = pending.filter(|(_, pending)| {
-        range.contains(&group.consumers[pending.consumer].name, pending.delivered_at)
+        range.matches_filters(&group.consumers[pending.consumer].name, pending.delivered_at)
     });
     let pending: Vec<_> = pending.take(range.count).collect();
-    reply.array(pending.len());
+    reply.array_header(pending.len());
     for (id, pending) in pending {
-        reply.array(4);
+        reply.array_header(4);
         write_id(reply, *id);
         let owner = group.owner(pending);
         reply.bulk(owner.unwrap_or_default());

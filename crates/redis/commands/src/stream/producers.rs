@@ -6,7 +6,7 @@ use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_resp::{Args, Reply};
-use aryavarth_types::stream::{IdempotentMessage, Retention, StreamId};
+use aryavarth_types::stream::{IdempotentMessage, MessageRetention, StreamId};
 
 use super::unix_millis;
 use crate::definition::Command;
@@ -49,21 +49,21 @@ pub(super) const PRODUCER: Argument = arg::one_of(
 /// The parsed `IDMP producer message` or `IDMPAUTO producer` option, which makes an `XADD`
 /// idempotent.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct ProducerOption<'a> {
+pub(super) struct IdempotencyOption<'a> {
     name: &'a [u8],
     /// The message's idempotency ID, or `None` if it is derived from the entry's fields
     /// (`IDMPAUTO`).
     message: Option<&'a [u8]>,
 }
 
-impl<'a> ProducerOption<'a> {
+impl<'a> IdempotencyOption<'a> {
     /// Parses an `IDMP` or `IDMPAUTO` option at the start of `args`, if one is present.
-    pub fn parse(args: Args<'a>) -> Option<ProducerOption<'a>> {
+    pub fn parse(args: Args<'a>) -> Option<IdempotencyOption<'a>> {
         let message = match args.matches_keyword(0, "IDMPAUTO") {
             true => None,
             false => Some(args.get(2).filter(|_| args.matches_keyword(0, "IDMP"))?),
         };
-        Some(ProducerOption { name: args.get(1)?, message })
+        Some(IdempotencyOption { name: args.get(1)?, message })
     }
 
     /// Checks that neither the producer ID nor the message ID is empty, and returns the number of
@@ -80,13 +80,13 @@ impl<'a> ProducerOption<'a> {
         )))
     }
 
-    pub fn message(
+    pub fn idempotent_message(
         self,
         cx: &mut Context<'_, '_>,
         fields: &[&[u8]],
     ) -> Result<IdempotentMessage, CommandError> {
         let Some(name) = self.message else {
-            cx.work_budget().expect_bytes(fields.iter().map(|field| field.len()).sum())?;
+            cx.work_budget().declare_bytes_to_copy(fields.iter().map(|field| field.len()).sum())?;
             cx.reserve_memory(self.name.len())?;
             return Ok(IdempotentMessage::from_content(self.name, fields));
         };
@@ -97,15 +97,18 @@ impl<'a> ProducerOption<'a> {
 
 /// `XCFGSET key [IDMP-DURATION seconds] [IDMP-MAXSIZE count]`
 fn xcfgset(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    cx.stream(&args[1]).set_retention(|old| parse_retention(args.starting_at(2), old))?;
+    cx.stream(&args[1]).set_dedup_retention(|old| parse_retention(args.starting_at(2), old))?;
     reply.ok();
     Ok(())
 }
 
-fn parse_retention(options: Args<'_>, old: Retention) -> Result<Retention, CommandError> {
+fn parse_retention(
+    options: Args<'_>,
+    old: MessageRetention,
+) -> Result<MessageRetention, CommandError> {
     const SETTINGS: [(&str, RangeInclusive<u64>, &str); 2] = [
-        ("IDMP-DURATION", Retention::SECONDS, "seconds"),
-        ("IDMP-MAXSIZE", Retention::SIZES, "entries"),
+        ("IDMP-DURATION", MessageRetention::SECONDS, "seconds"),
+        ("IDMP-MAXSIZE", MessageRetention::SIZES, "entries"),
     ];
     let mut given = [None; 2];
     for at in (0..options.len()).step_by(2) {
@@ -124,7 +127,7 @@ fn parse_retention(options: Args<'_>, old: Retention) -> Result<Retention, Comma
     }
     match given {
         [None, None] => Err(CommandError::text("ERR At least one parameter must be specified")),
-        [seconds, max_size] => Ok(Retention {
+        [seconds, max_size] => Ok(MessageRetention {
             seconds: seconds.unwrap_or(old.seconds),
             max_size: max_size.unwrap_or(old.max_size),
         }),

@@ -8,13 +8,13 @@
 //!              id ─▶ pending entries of the consumer
 //! ```
 
-use aryavarth_acl::spec::Properties;
+use aryavarth_acl::spec::CommandProperties;
 use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_keyspace::handles::stream::EntryRange;
 use aryavarth_keyspace::handles::waiting::NullReplyKind;
-use aryavarth_resp::{Args, CountedItems, OwnedRequest, Reply};
+use aryavarth_resp::{Args, OwnedRequest, Reply, ReplyItemBuffer};
 use aryavarth_types::stream::StreamId;
 
 use super::read_group::xreadgroup;
@@ -26,7 +26,7 @@ use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("xread", xread)
-        .property(Properties::BLOCKS_ONLY_ON_REQUEST)
+        .property(CommandProperties::BLOCKS_ONLY_ON_REQUEST)
         .arity(-4)
         .flags("readonly blocking")
         .keys_after(("STREAMS", 1), first_key_index, 2, "RO access")
@@ -37,9 +37,9 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::COUNT, BLOCK, STREAMS]),
     Command::new("xreadgroup", xreadgroup)
-        .property(Properties::ADDS_NO_STREAM_ENTRIES)
-        .property(Properties::ADDS_RECORDS)
-        .property(Properties::BLOCKS_ONLY_ON_REQUEST)
+        .property(CommandProperties::ADDS_NO_STREAM_ENTRIES)
+        .property(CommandProperties::ADDS_RECORDS)
+        .property(CommandProperties::BLOCKS_ONLY_ON_REQUEST)
         .arity(-7)
         .flags("write blocking")
         .keys_after(("STREAMS", 4), first_key_index, 2, "RO access")
@@ -96,7 +96,7 @@ fn xread(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
         };
         reads.push(Read { key, after });
     }
-    let mut parts = CountedItems::new(reply);
+    let mut parts = ReplyItemBuffer::new(reply);
     for read in &reads {
         let Some(from) = read.after.next() else { continue };
         let end = parts.savepoint();
@@ -112,7 +112,7 @@ fn xread(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
         None => reply.null_array(),
         Some(timeout) => {
             cx.wait_for_keys(&request.keys, timeout, NullReplyKind::Array, reply)?;
-            cx.run_again_as(with_resolved_ids(args, &reads));
+            cx.set_retry_request(with_resolved_ids(args, &reads));
         }
     }
     Ok(())

@@ -7,7 +7,7 @@ use aryavarth_keyspace::error::{CommandError, CommandResult, truncate_for_error}
 use aryavarth_keyspace::handles::stream::{DeliveredEntry, GroupReader, RequestedEntries};
 use aryavarth_keyspace::handles::waiting::NullReplyKind;
 use aryavarth_keyspace::handles::waiting::WaitCondition;
-use aryavarth_resp::{Args, CountedItems, Reply};
+use aryavarth_resp::{Args, Reply, ReplyItemBuffer};
 use aryavarth_types::stream::StreamId;
 
 use super::read_request::{
@@ -32,26 +32,26 @@ pub(super) fn xreadgroup(
     let (group, consumer) = request.group.ok_or(NO_GROUP_OPTION)?;
     let reader = GroupReader { group, consumer, delivery, count, min_idle };
     let wanted = request.ids.iter().map(|id| parse_wanted(id));
-    let mut parts = CountedItems::new(reply);
+    let mut parts = ReplyItemBuffer::new(reply);
     let pause =
         reader.read(cx, request.keys.iter().copied(), wanted, |key, wanted, delivered| {
             if wanted == RequestedEntries::New && delivered.is_empty() {
                 return;
             }
             let reply = &mut begin_stream_reply(&mut parts, key);
-            reply.array(delivered.len());
+            reply.array_header(delivered.len());
             for DeliveredEntry { id, entry, claimed } in delivered {
                 match entry {
                     Some(entry) if wanted == RequestedEntries::New && min_idle.is_some() => {
                         let (idle, deliveries) = claimed.unwrap_or_default();
-                        reply.array(4);
+                        reply.array_header(4);
                         write_content(reply, entry);
                         reply.integer(idle);
                         reply.integer(deliveries);
                     }
                     Some(entry) => write_entry(reply, entry),
                     None => {
-                        reply.array(2);
+                        reply.array_header(2);
                         write_id(reply, *id);
                         reply.null_array();
                     }
@@ -63,7 +63,7 @@ pub(super) fn xreadgroup(
         None => reply.null_array(),
         Some(timeout) => {
             cx.wait_for_keys(&request.keys, timeout, NullReplyKind::Array, reply)?;
-            cx.await_group(match min_idle {
+            cx.set_group_wait_condition(match min_idle {
                 Some(0) => WaitCondition::Pending(group.into()),
                 _ => WaitCondition::Group(group.into()),
             });
@@ -71,7 +71,7 @@ pub(super) fn xreadgroup(
             // soon as it becomes pending, and that write wakes the client.
             if let Some(pause) = pause.filter(|_| min_idle > Some(0)) {
                 let pause = Duration::from_millis(pause.max(SHORTEST_PAUSE) as u64);
-                cx.run_again_after(pause, |timeout| request.with_timeout(args, timeout));
+                cx.schedule_retry(pause, |timeout| request.with_timeout(args, timeout));
             }
         }
     }

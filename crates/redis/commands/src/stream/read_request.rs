@@ -5,7 +5,7 @@ use std::time::Duration;
 use aryavarth_keyspace::error::{CommandError, parse_integer};
 use aryavarth_keyspace::handles::stream::DeliveryMode;
 use aryavarth_keyspace::handles::waiting::BlockTimeout;
-use aryavarth_resp::{Args, Arguments, CountedItems, OwnedRequest, Protocol, Reply};
+use aryavarth_resp::{Args, Arguments, OwnedRequest, Protocol, Reply, ReplyItemBuffer};
 use aryavarth_types::integer;
 
 const GROUP_OPTION: CommandError = CommandError::text(
@@ -157,17 +157,17 @@ fn unbalanced(reader: ReadCommand) -> CommandError {
 
 /// Starts one stream's section of a multi-stream reply. The caller must write an array of entries
 /// next.
-pub(super) fn begin_stream_reply<'p>(parts: &'p mut CountedItems<'_>, key: &[u8]) -> Reply<'p> {
+pub(super) fn begin_stream_reply<'p>(parts: &'p mut ReplyItemBuffer<'_>, key: &[u8]) -> Reply<'p> {
     let mut reply = parts.next_item();
     if reply.protocol() == Protocol::Two {
-        reply.array(2);
+        reply.array_header(2);
     }
     reply.bulk(key);
     reply
 }
 
 /// Writes the collected per-stream replies, as an array in RESP2 or a map in RESP3.
-pub(super) fn write_stream_replies(parts: &CountedItems<'_>, reply: &mut Reply<'_>) {
+pub(super) fn write_stream_replies(parts: &ReplyItemBuffer<'_>, reply: &mut Reply<'_>) {
     match reply.protocol() {
         Protocol::Two => parts.write_array(reply),
         Protocol::Three => parts.write_map(reply),

@@ -3,7 +3,7 @@
 use aryavarth_acl::spec::arg;
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer, truncate_for_error};
-use aryavarth_keyspace::handles::stream::{DeliveryCountUpdate, ReleaseRequest};
+use aryavarth_keyspace::handles::stream::{DeliveryCountUpdate, NackRequest};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_types::integer::parse_i64;
 use aryavarth_types::stream::{RELEASE_COUNTER_LIMIT, StreamId};
@@ -45,11 +45,13 @@ const NEGATIVE_RETRIES: CommandError =
 
 /// `XNACK key group SILENT|FAIL|FATAL IDS count id … [RETRYCOUNT count] [FORCE]`
 fn xnack(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.count(cx.stream(&args[1]).group(&args[2]).release(|| parse(args))?.len());
+    reply.unsigned_integer(
+        cx.stream(&args[1]).group(&args[2]).release_pending_entries(|| parse(args))?.len(),
+    );
     Ok(())
 }
 
-fn parse(args: Args<'_>) -> Result<ReleaseRequest, CommandError> {
+fn parse(args: Args<'_>) -> Result<NackRequest, CommandError> {
     let modes = [
         ("SILENT", DeliveryCountUpdate::OneLess),
         ("FAIL", DeliveryCountUpdate::Unchanged),
@@ -82,22 +84,18 @@ fn parse(args: Args<'_>) -> Result<ReleaseRequest, CommandError> {
         }
         at += 1;
     }
-    Ok(ReleaseRequest { ids: parse_ids(ids.ok_or(NO_IDS)?)?, deliveries, is_forced })
+    Ok(NackRequest { ids: parse_ids(ids.ok_or(NO_IDS)?)?, deliveries, is_forced })
 }
 
 /// Recognizes the `XCLAIM` form that represents an `XNACK` in replication streams and backups:
 /// `XCLAIM key group "" 0 id TIME release RETRYCOUNT count FORCE JUSTID`. Returns `None` for any
 /// other `XCLAIM`.
-pub(super) fn parse_from_xclaim(args: Args<'_>) -> Option<ReleaseRequest> {
+pub(super) fn parse_xclaim_as_xnack(args: Args<'_>) -> Option<NackRequest> {
     let words = [(3, ""), (6, "TIME"), (8, "RETRYCOUNT"), (10, "FORCE"), (11, "JUSTID")];
     if args.len() != 12 || !words.iter().all(|(at, word)| args.matches_keyword(*at, word)) {
         return None;
     }
     parse_i64(&args[7]).filter(|time| (0..RELEASE_COUNTER_LIMIT).contains(time))?;
     let deliveries = DeliveryCountUpdate::Exactly(parse_i64(&args[9]).filter(|count| *count >= 0)?);
-    Some(ReleaseRequest {
-        ids: vec![StreamId::parse(&args[5], 0).ok()?],
-        deliveries,
-        is_forced: true,
-    })
+    Some(NackRequest { ids: vec![StreamId::parse(&args[5], 0).ok()?], deliveries, is_forced: true })
 }

@@ -1,14 +1,15 @@
 //! The options of `XADD` and `XTRIM` that trim a stream.
 
 use aryavarth_keyspace::error::{CommandError, parse_integer};
-use aryavarth_keyspace::handles::stream::OnMissingStream;
+use aryavarth_keyspace::handles::stream::MissingStreamPolicy;
 use aryavarth_resp::Args;
 use aryavarth_types::stream::{
-    BlockSize, DeletionPolicy, RequestedId, StreamId, TrimOptions, TrimPrecision, TrimThreshold,
+    BlockSizeLimits, DeletionPolicy, RequestedId, StreamId, TrimOptions, TrimPrecision,
+    TrimThreshold,
 };
 
 use super::deletion::parse_policy;
-use super::producers::ProducerOption;
+use super::producers::IdempotencyOption;
 
 const TWO_THRESHOLDS: CommandError = CommandError::text(
     "ERR syntax error, MAXLEN and MINID options at the same time are not compatible",
@@ -37,8 +38,8 @@ pub(super) enum TrimCommand {
 pub(super) struct AddOrTrimOptions<'a> {
     pub trim: Option<TrimOptions>,
     pub policy: DeletionPolicy,
-    pub missing: OnMissingStream,
-    pub producer: Option<ProducerOption<'a>>,
+    pub missing: MissingStreamPolicy,
+    pub producer: Option<IdempotencyOption<'a>>,
     /// The ID requested for the new entry. Only `XADD` uses it.
     pub id: RequestedId,
     /// Index of the argument at which the field-value pairs start.
@@ -49,13 +50,13 @@ impl<'a> AddOrTrimOptions<'a> {
     pub fn parse(
         args: Args<'a>,
         trimmer: TrimCommand,
-        blocks: BlockSize,
+        blocks: BlockSizeLimits,
     ) -> Result<AddOrTrimOptions<'a>, CommandError> {
         let mut threshold = None;
         let mut limit = None;
         let mut is_exact = true;
         let mut policy = None;
-        let mut missing = OnMissingStream::Create;
+        let mut missing = MissingStreamPolicy::Create;
         let mut id = None;
         let mut producer = None;
         let mut at = 2;
@@ -91,8 +92,8 @@ impl<'a> AddOrTrimOptions<'a> {
             } else if trimmer == TrimCommand::Trim {
                 return Err(CommandError::Syntax);
             } else if args.matches_keyword(at, "NOMKSTREAM") {
-                missing = OnMissingStream::Leave;
-            } else if let Some(named) = ProducerOption::parse(args.starting_at(at)) {
+                missing = MissingStreamPolicy::Leave;
+            } else if let Some(named) = IdempotencyOption::parse(args.starting_at(at)) {
                 if producer.replace(named).is_some() {
                     return Err(TWO_PRODUCERS);
                 }

@@ -91,7 +91,7 @@ impl Number for Float {
     const OVERFLOW: &str = "ERR applied increment would be Infinity";
 
     fn limits() -> (Float, Float) {
-        (Float::largest().negated(), Float::largest())
+        (Float::max_finite().negated(), Float::max_finite())
     }
 
     fn parse(text: &[u8]) -> Option<Float> {
@@ -107,21 +107,21 @@ impl Number for Float {
     }
 
     fn checked_add(self, other: Float) -> Option<Float> {
-        self.plus(other).ok()
+        self.checked_add(other).ok()
     }
 
     fn checked_sub(self, other: Float) -> Option<Float> {
-        self.plus(other.negated()).ok()
+        self.checked_add(other.negated()).ok()
     }
 
     fn text(self) -> Vec<u8> {
         let mut text = Vec::new();
-        self.write(&mut text);
+        self.write_decimal(&mut text);
         text
     }
 
     fn show(self, reply: &mut Reply<'_>) {
-        reply.double_text(&self.text());
+        reply.preformatted_double(&self.text());
     }
 }
 
@@ -241,7 +241,7 @@ fn add<N: Number>(
             false => cx.string(key).set_with_deadline(&new.text(), deadline, N::EVENT)?,
         }
     }
-    reply.array(2);
+    reply.array_header(2);
     new.unwrap_or(old).show(reply);
     change.show(reply);
     Ok(())

@@ -66,7 +66,7 @@ fn delex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
     let found = match (args.get(2), args.get(3), args.get(4)) {
         (None, ..) => cx.exists(key)?.then_some(Ok(true)),
         (Some(name), Some(with), None) => {
-            if cx.key(key).has_other_type(ValueType::String)? {
+            if cx.key(key).has_wrong_type(ValueType::String)? {
                 return Err(CommandError::text(
                     "ERR Key should be of string type if conditions are specified",
                 ));
@@ -108,7 +108,7 @@ fn delifeq(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
 
 /// `DIGEST key`
 fn digest(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    cx.work_budget().expect_value(&args[1])?;
+    cx.work_budget().declare_full_value_read(&args[1])?;
     match cx.string(&args[1]).read(|value, _| Digest::from_value(value))? {
         Some(digest) => reply.bulk(&digest.to_hex()),
         None => reply.null(),

@@ -1,6 +1,6 @@
 //! `LCS`: the longest common subsequence of two strings.
 
-use aryavarth_acl::spec::{Properties, arg};
+use aryavarth_acl::spec::{CommandProperties, arg};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_resp::{Args, Reply};
@@ -9,10 +9,10 @@ use aryavarth_types::lcs::{self, CancellationCheck};
 use crate::definition::Command;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("lcs", lcs)
-    .property(Properties::MAY_TAKE_LONG)
+    .property(CommandProperties::MAY_TAKE_LONG)
     .arity(-3)
     .flags("readonly")
-    .keys_in(1, 1, 1, "RO access")
+    .keys_in_range(1, 1, 1, "RO access")
     .docs(
         "Finds the longest subsequence that two strings share",
         "7.0.0",
@@ -63,7 +63,7 @@ fn lcs(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comma
     let options = parse_lcs(args)?;
     lcs::check_table_size(lengths.0, lengths.1, limit).map_err(CommandError::from_reason)?;
     if lengths.0.saturating_mul(lengths.1) > MAX_INLINE_BYTE_PAIRS {
-        cx.work_budget().expect_long_work()?;
+        cx.work_budget().declare_slow_operation()?;
     }
     let first = cx.string(&args[1]).value()?.map_or_else(Vec::new, |value| value.bytes);
     let second = cx.string(&args[2]).value()?.map_or_else(Vec::new, |value| value.bytes);
@@ -112,22 +112,22 @@ fn answer_lcs(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     match options.wanted {
-        Wanted::Sequence => reply.bulk(&lcs::sequence(first, second, proceed)?),
-        Wanted::Length => reply.integer(lcs::length(first, second, proceed)?.into()),
+        Wanted::Sequence => reply.bulk(&lcs::longest_common_subsequence(first, second, proceed)?),
+        Wanted::Length => reply.integer(lcs::subsequence_length(first, second, proceed)?.into()),
         Wanted::Ranges => {
-            let found = lcs::matches(first, second, options.shortest, proceed)?;
-            reply.map(2);
+            let found = lcs::find_matching_ranges(first, second, options.shortest, proceed)?;
+            reply.map_header(2);
             reply.bulk(b"matches");
-            reply.array(found.matches.len());
+            reply.array_header(found.matches.len());
             for run in found.matches {
-                reply.array(if options.lengths == Lengths::Shown { 3 } else { 2 });
+                reply.array_header(if options.lengths == Lengths::Shown { 3 } else { 2 });
                 for range in [&run.first, &run.second] {
-                    reply.array(2);
-                    reply.count(*range.start());
-                    reply.count(*range.end());
+                    reply.array_header(2);
+                    reply.unsigned_integer(*range.start());
+                    reply.unsigned_integer(*range.end());
                 }
                 if options.lengths == Lengths::Shown {
-                    reply.count(run.length());
+                    reply.unsigned_integer(run.length());
                 }
             }
             reply.bulk(b"len");

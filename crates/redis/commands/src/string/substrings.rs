@@ -88,7 +88,7 @@ fn range_error_mapper(cx: &Context<'_, '_>) -> impl Fn(RangeError) -> CommandErr
 
 /// `STRLEN key`
 fn strlen(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.count(cx.string(&args[1]).len()?);
+    reply.unsigned_integer(cx.string(&args[1]).len()?);
     Ok(())
 }
 
@@ -97,8 +97,8 @@ fn append(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     let more = &args[2];
     let longest = max_string_length(cx);
     let refusal = range_error_mapper(cx);
-    reply.count(cx.string(&args[1]).modify(|string| {
-        range::check_growth(string.len(), more.len(), longest).map_err(refusal)?;
+    reply.unsigned_integer(cx.string(&args[1]).modify(|string| {
+        range::check_append_length(string.len(), more.len(), longest).map_err(refusal)?;
         string.write(string.len(), more)?;
         Ok((string.len(), Some("append")))
     })?);
@@ -110,7 +110,7 @@ fn getrange(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
     let first = parse_integer(&args[2])?;
     let last = parse_integer(&args[3])?;
     let start = reply.buffer().len();
-    let part = |length| range::resolve(first, last, length);
+    let part = |length| range::resolve_byte_range(first, last, length);
     let found = cx.string(&args[1]).read_range(part, |part| {
         reply.buffer().truncate(start);
         reply.bulk(part);
@@ -130,7 +130,7 @@ fn setrange(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
     if offset < 0 {
         return Err(refusal(RangeError::Offset));
     }
-    reply.count(cx.string(&args[1]).modify(|string| {
+    reply.unsigned_integer(cx.string(&args[1]).modify(|string| {
         if bytes.is_empty() {
             // Writing zero bytes does not create a missing key.
             return Ok((string.len(), None));

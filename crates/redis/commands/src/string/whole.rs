@@ -125,24 +125,24 @@ pub(crate) const COMMANDS: &[Command] = &[
     Command::new("mget", mget)
         .arity(-2)
         .flags("readonly fast")
-        .keys_in(1, -1, 1, "RO access")
+        .keys_in_range(1, -1, 1, "RO access")
         .tips(&["request_policy:multi_shard"])
         .docs("Reads several strings at one moment", "1.0.0", "O(N) for N bytes of all strings")
         .arguments(&[arg::KEYS]),
     Command::new("mset", mset)
-        .special(SpecialCommand::SetMany)
+        .special_case(SpecialCommand::SetMany)
         .arity(-3)
         .flags("write denyoom")
         .overwrites()
-        .keys_in(1, -1, 2, "OW update")
+        .keys_in_range(1, -1, 2, "OW update")
         .tips(&["request_policy:multi_shard", "response_policy:all_succeeded"])
         .docs("Writes several strings in one step", "1.0.1", "O(N) for N bytes of all strings")
         .arguments(&[arg::block("key_value", &[arg::KEY, arg::string("value")]).multiple()]),
     Command::new("msetnx", msetnx)
-        .special(SpecialCommand::SetMany)
+        .special_case(SpecialCommand::SetMany)
         .arity(-3)
         .flags("write denyoom")
-        .keys_in(1, -1, 2, "OW insert")
+        .keys_in_range(1, -1, 2, "OW insert")
         .docs(
             "Writes several strings in one step, unless one of the keys exists",
             "1.0.1",
@@ -330,7 +330,7 @@ fn mget(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
         cx.enable_uncommitted_reads();
     }
     let start = reply.buffer().len();
-    reply.array(args.len() - 1);
+    reply.array_header(args.len() - 1);
     for key in args.iter().skip(1) {
         if !matches!(cx.string(key).reply_with_value(reply)?, StringReplyOutcome::String { .. }) {
             reply.null();
@@ -338,14 +338,14 @@ fn mget(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
         if reply.check_overflow() {
             break;
         }
-        cx.work_budget().expect_bytes(reply.buffer().len() - start)?;
+        cx.work_budget().declare_bytes_to_copy(reply.buffer().len() - start)?;
     }
     Ok(())
 }
 
 /// Writes all key-value pairs, or none of them if any exceeds a limit.
 fn set_all(cx: &mut Context<'_, '_>, args: Args<'_>) -> CommandResult {
-    cx.limits().check_all(args.pairs().map(|(key, value)| (key, value.len())))?;
+    cx.batch_limits().check_writes(args.pairs().map(|(key, value)| (key, value.len())))?;
     args.pairs().try_for_each(|(key, value)| cx.string(key).set(value, None, "set"))
 }
 
@@ -392,7 +392,7 @@ fn msetex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
             return Ok(());
         }
     }
-    cx.limits().check_all(each().map(|(key, value)| (key, value.len())))?;
+    cx.batch_limits().check_writes(each().map(|(key, value)| (key, value.len())))?;
     for (key, value) in each() {
         let kept = if options.lifetime == ExpiryOption::Kept { cx.expiry(key)? } else { None };
         match deadline {

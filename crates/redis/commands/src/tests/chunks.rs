@@ -1,7 +1,7 @@
 //! Tests that commands read only the chunks they need from a long string.
 
 use aryavarth_keyspace::handles::probe::TestProbe;
-use aryavarth_types::elements::{CollectionPart, position_suffix};
+use aryavarth_types::elements::{CollectionPart, encode_position_suffix};
 
 use super::client::{Client, try_run, with_client};
 
@@ -9,9 +9,9 @@ use super::client::{Client, try_run, with_client};
 fn break_chunk(client: &mut Client<'_>, first: u64) {
     client.with_context(&["STRLEN", "s"], |cx, _| {
         let key = TestProbe(cx)
-            .collection(b"s")
+            .collection_id(b"s")
             .unwrap()
-            .element_key(CollectionPart::Chunks, &position_suffix(first));
+            .element_key(CollectionPart::Chunks, &encode_position_suffix(first));
         TestProbe(cx).queue().stage_element(&key, Some(b""));
     });
 }

@@ -11,8 +11,8 @@ use aryavarth_keyspace::fieldsets::Fieldsets;
 use aryavarth_keyspace::handles::access::{DataAccess, ReadClock};
 use aryavarth_keyspace::handles::context::{CallState, CommandMode, Visibility};
 use aryavarth_keyspace::handles::probe::TestProbe;
-use aryavarth_keyspace::testing::{RefusingLog, data_with_log};
-use aryavarth_keyspace::{Caller, Context, LookupCounters, ReadFrom, RequestOrigin};
+use aryavarth_keyspace::testing::{RejectingLog, new_test_dataset};
+use aryavarth_keyspace::{CallerState, Context, LookupCounters, ReadPreference, RequestOrigin};
 use aryavarth_resp::{Args, OwnedRequest, Protocol, Reply};
 use aryavarth_write_path::{Log, QueueId, QueueState};
 
@@ -34,17 +34,17 @@ impl Client<'_> {
         run: impl FnOnce(&mut Context<'_, '_>, Args<'_>) -> R,
     ) -> R {
         let request = OwnedRequest::from_arguments(words.iter().map(|word| word.as_bytes()));
-        let caller = Caller {
+        let caller = CallerState {
             login: &self.login,
             sender: RequestOrigin::Client,
-            reads: &ReadFrom::Leader,
+            reads: &ReadPreference::Leader,
             flags: &Arc::default(),
             author: None,
             fieldsets: &mut self.fieldsets,
         };
         let args = request.args();
         let mut call = CallState::new(QueueId::FIRST, Visibility::Uncommitted);
-        self.access.allow_making_room();
+        self.access.enable_auto_propose();
         run(
             &mut Context::new(&mut self.access, &mut call, caller, find(args), CommandMode::Single),
             args,
@@ -57,7 +57,7 @@ impl Client<'_> {
     }
 
     pub fn queue(&mut self) -> &mut QueueState {
-        self.access.queue(QueueId::FIRST)
+        self.access.lock_queue(QueueId::FIRST)
     }
 }
 
@@ -75,10 +75,10 @@ fn find(args: Args<'_>) -> &'static Command {
 pub fn try_run(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result<String, CommandError> {
     let mode = cx.mode;
     let mut bytes = Vec::new();
-    TestProbe(cx).access().begin_command(mode);
-    cx.begin(args)?;
+    TestProbe(cx).data_access().begin_command(mode);
+    cx.begin_command(args)?;
     let result = find(args).run.unwrap()(cx, args, &mut Reply::new(&mut bytes, Protocol::Two));
-    cx.finish(result).map(|()| String::from_utf8(bytes).unwrap())
+    cx.finish_command(result).map(|()| String::from_utf8(bytes).unwrap())
 }
 
 pub fn run(cx: &mut Context<'_, '_>, args: Args<'_>) -> String {
@@ -88,15 +88,15 @@ pub fn run(cx: &mut Context<'_, '_>, args: Args<'_>) -> String {
 /// Calls `test` with a client for an empty store, and a flag that makes the log reject batches when
 /// set.
 pub fn with_client(test: impl FnOnce(&mut Client<'_>, &AtomicBool)) {
-    with_log(RefusingLog::new, |client, log| test(client, &log.refuses));
+    with_client_and_log(RejectingLog::new, |client, log| test(client, &log.refuses));
 }
 
 /// Calls `test` with a client for an empty store that uses the log built by `create`.
-pub fn with_log<L: Log + 'static>(
+pub fn with_client_and_log<L: Log + 'static>(
     create: impl FnOnce(KvStore) -> L,
     test: impl FnOnce(&mut Client<'_>, &L),
 ) {
-    let (data, log) = data_with_log(create);
+    let (data, log) = new_test_dataset(create);
     let lookups = LookupCounters::default();
     let access = DataAccess::new(&data, RequestOrigin::Client, ReadClock::Expiry, &lookups);
     let login = AclStore::new(CommandList::new(&[])).default_login();

@@ -3,8 +3,8 @@
 
 use aryavarth_keyspace::handles::probe::TestProbe;
 
-use super::client::{Client, with_log};
-use super::stepped_log::{CommitTiming, SteppedLog};
+use super::client::{Client, with_client_and_log};
+use super::stepped_log::{CommitTiming, ManualCommitLog};
 
 /// Number of elements in the source collection. Copying it commits a batch about a third of the way
 /// through.
@@ -83,8 +83,8 @@ fn fill(client: &mut Client<'_>) {
 #[test]
 fn a_copy_includes_source_changes_committed_during_the_copy() {
     for commit in [CommitTiming::AtOnce, CommitTiming::Later] {
-        with_log(
-            |store| SteppedLog::new(store, commit),
+        with_client_and_log(
+            |store| ManualCommitLog::new(store, commit),
             |client, log| {
                 for case in CASES {
                     case.copies.iter().for_each(|copy| check(client, log, case, copy));
@@ -94,15 +94,15 @@ fn a_copy_includes_source_changes_committed_during_the_copy() {
     }
 }
 
-fn check(client: &mut Client<'_>, log: &SteppedLog, case: &Case, copy: &str) {
+fn check(client: &mut Client<'_>, log: &ManualCommitLog, case: &Case, copy: &str) {
     run(client, "DEL source target");
     run_each(client, case.add, 0..LENGTH);
     log.commit_all(client);
     case.changes.iter().for_each(|change| run_each(client, change, (0..LENGTH).step_by(3)));
     fill(client);
-    let before = client.queue().open_batch();
+    let before = client.queue().open_batch_id();
     run(client, copy);
-    assert_ne!(client.queue().open_batch(), before, "{copy}");
+    assert_ne!(client.queue().open_batch_id(), before, "{copy}");
     for read in case.reads {
         let [source, target] = ["source", "target"].map(|key| run(client, &read.replace('?', key)));
         assert!(source == target, "after {copy}, {read} differs");

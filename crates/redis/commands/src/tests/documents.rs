@@ -3,17 +3,17 @@
 
 mod generator;
 
-use aryavarth::Effect;
+use aryavarth::WriteEffect;
 use aryavarth_keyspace::handles::context::CommandMode;
 use aryavarth_keyspace::handles::probe::TestProbe;
 use aryavarth_types::elements::find_inconsistency;
 use aryavarth_types::json::Json;
 use aryavarth_types::types::{ModuleType, ValueType};
-use aryavarth_write_path::{BatchNote, EncodedCommands};
+use aryavarth_write_path::{BatchAnnotation, EncodedCommands};
 
-use self::generator::Generator;
+use self::generator::RandomJsonGenerator;
 use super::client::{Client, try_run, with_client};
-use super::stepped_log::propose;
+use super::stepped_log::propose_open_batch;
 
 /// Approximate overhead of a log record in bytes, excluding its key and value.
 const RECORD_HEADER: usize = 28;
@@ -42,7 +42,7 @@ fn text(client: &mut Client<'_>, key: &str) -> Option<String> {
 fn store_as_single_record(client: &mut Client<'_>, key: &str, text: &str) {
     let tag = ValueType::Module(ModuleType::of::<Json>()).tag();
     let effect =
-        Effect::Set { value: &Json::encode_record(text.as_bytes()), tag, expires_at: None };
+        WriteEffect::Set { value: &Json::encode_record(text.as_bytes()), tag, expires_at: None };
     client
         .with_context(&["JSON.SET", key], |cx, _| {
             TestProbe(cx).write_record(key.as_bytes(), effect)
@@ -53,9 +53,9 @@ fn store_as_single_record(client: &mut Client<'_>, key: &str, text: &str) {
 /// Returns whether the document is stored as a tree, and if so asserts that its nodes are
 /// consistent.
 fn verify(client: &mut Client<'_>, key: &str) -> bool {
-    propose(client);
+    propose_open_batch(client);
     let found = client.with_context(&["JSON.GET", key], |cx, _| {
-        TestProbe(cx).collection(key.as_bytes()).map(|_| cx.database())
+        TestProbe(cx).collection_id(key.as_bytes()).map(|_| cx.database())
     });
     let (Ok(database), data) = (found, client.access.data()) else { return false };
     let keyspace = data.databases().keyspace(database);
@@ -72,10 +72,10 @@ fn verify(client: &mut Client<'_>, key: &str) -> bool {
 /// Returns the replication commands attached to the open batch, skipping its first `first`
 /// annotations.
 fn replicated_commands(client: &mut Client<'_>, first: usize) -> Vec<u8> {
-    let notes = client.queue().notes()[first..].iter();
+    let notes = client.queue().annotations()[first..].iter();
     let packed = notes.flat_map(|note| match note {
-        BatchNote::Described { commands, .. } => &commands.packed[..],
-        BatchNote::Undescribed => panic!("a change has no description"),
+        BatchAnnotation::Described { commands, .. } => &commands.packed[..],
+        BatchAnnotation::Undescribed => panic!("a change has no description"),
         _ => &[],
     });
     packed.copied().collect()
@@ -83,7 +83,7 @@ fn replicated_commands(client: &mut Client<'_>, first: usize) -> Vec<u8> {
 
 fn with_feed(test: impl FnOnce(&mut Client<'_>)) {
     with_client(|client, _| {
-        client.access.data().queues_for_tests().observers().set_feed_enabled(true);
+        client.access.data().queues_for_tests().observers().set_replication_feed_enabled(true);
         test(client);
     });
 }
@@ -98,7 +98,7 @@ fn compare(
 ) -> Option<String> {
     store_as_single_record(client, "text", before);
     let expected = call(client, "text", words);
-    let first = client.queue().notes().len();
+    let first = client.queue().annotations().len();
     assert_eq!(call(client, "tree", words), expected, "{words:?}");
     EncodedCommands::for_each_command(&replicated_commands(client, first), |args, _| {
         let mut words: Vec<_> = args.iter().map(|it| std::str::from_utf8(it).unwrap()).collect();
@@ -122,12 +122,12 @@ fn trees_and_their_replicas_match_single_record_documents() {
     let mut trees = 0;
     for seed in 0..120 {
         with_feed(|client| {
-            let mut generator = Generator(fastrand::Rng::with_seed(seed));
-            create(client, &generator.value([850, 2000, 4100, 12_000][seed as usize % 4]));
+            let mut generator = RandomJsonGenerator(fastrand::Rng::with_seed(seed));
+            create(client, &generator.random_value([850, 2000, 4100, 12_000][seed as usize % 4]));
             let mut current = text(client, "tree");
             for step in 0..60 {
                 let Some(before) = current.filter(|it| it.len() < 50_000) else { break };
-                current = compare(client, &before, &generator.command(&before));
+                current = compare(client, &before, &generator.random_command(&before));
                 trees += usize::from(step % 3 == 0 && verify(client, "tree"));
             }
         });
@@ -194,7 +194,7 @@ fn check_costs(document: &str, count: usize, lines: &[&str]) {
             let mut sent = 0;
             let mut read = 0;
             for round in 0..ROUNDS {
-                propose(client);
+                propose_open_batch(client);
                 let line = line.replace('#', &(round * 7919 % count).to_string());
                 let reply = call(client, "tree", &line.split(' ').collect::<Vec<_>>());
                 assert!(!reply.starts_with('-'), "{line}: {reply}");

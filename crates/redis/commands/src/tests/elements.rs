@@ -8,14 +8,16 @@ use aryavarth_keyspace::handles::context::Visibility;
 use aryavarth_keyspace::handles::probe::TestProbe;
 use aryavarth_types::list::ListEnd;
 
-use super::client::{Client, run, try_run, with_client, with_log};
-use super::stepped_log::{CommitTiming, SteppedLog, propose};
+use super::client::{Client, run, try_run, with_client, with_client_and_log};
+use super::stepped_log::{CommitTiming, ManualCommitLog, propose_open_batch};
 
 /// Returns the items in the index range `places` of the large list stored at `list`.
 fn items(client: &mut Client<'_>, places: Range<usize>, first: ListEnd) -> Vec<String> {
     texts(
         client
-            .with_context(&["LLEN", "list"], |cx, _| TestProbe(cx).items(b"list", places, first))
+            .with_context(&["LLEN", "list"], |cx, _| {
+                TestProbe(cx).read_list_range(b"list", places, first)
+            })
             .unwrap(),
     )
 }
@@ -76,7 +78,7 @@ fn uncommitted_changes_are_merged_with_committed_elements() {
 fn check_neighbors(client: &mut Client<'_>, expected: &[String]) {
     for first in [ListEnd::Left, ListEnd::Right] {
         let items = client.with_context(&["LLEN", "list"], |cx, _| {
-            TestProbe(cx).items_by_stepping(b"list", first)
+            TestProbe(cx).read_items_one_by_one(b"list", first)
         });
         let mut items = texts(items.unwrap());
         if first == ListEnd::Right {
@@ -103,8 +105,8 @@ const CHANGES: [Change; 8] = [
 
 #[test]
 fn single_elements_are_found_next_to_uncommitted_changes() {
-    let create = |store| SteppedLog::new(store, CommitTiming::Later);
-    with_log(create, |client, log| {
+    let create = |store| ManualCommitLog::new(store, CommitTiming::Later);
+    with_client_and_log(create, |client, log| {
         let mut expected = vec!["x".repeat(9000)];
         expected.extend((1..20).map(|number| number.to_string()));
         let mut push = vec!["RPUSH", "list"];
@@ -117,11 +119,11 @@ fn single_elements_are_found_next_to_uncommitted_changes() {
             // Check the list at every stage of the change's batch: open, in flight, applied and
             // complete.
             check_neighbors(client, &expected);
-            propose(client);
+            propose_open_batch(client);
             check_neighbors(client, &expected);
-            log.apply();
+            log.apply_next_batch();
             check_neighbors(client, &expected);
-            log.complete(client);
+            log.complete_oldest_batch(client);
             check_neighbors(client, &expected);
         }
         for pop in ["LPOP", "RPOP"].into_iter().cycle() {
@@ -138,8 +140,8 @@ fn single_elements_are_found_next_to_uncommitted_changes() {
 
 #[test]
 fn single_items_are_popped_next_to_uncommitted_changes() {
-    let create = |store| SteppedLog::new(store, CommitTiming::Later);
-    with_log(create, |client, log| {
+    let create = |store| ManualCommitLog::new(store, CommitTiming::Later);
+    with_client_and_log(create, |client, log| {
         let mut expected = vec!["x".repeat(9000)];
         expected.extend((1..200).map(|number| number.to_string()));
         let mut push = vec!["RPUSH", "list"];
@@ -153,13 +155,13 @@ fn single_items_are_popped_next_to_uncommitted_changes() {
                 client.run(command);
                 change(&mut expected);
                 if steps > 0 {
-                    propose(client);
+                    propose_open_batch(client);
                 }
                 if steps > 1 {
-                    log.apply();
+                    log.apply_next_batch();
                 }
                 if steps > 2 {
-                    log.complete(client);
+                    log.complete_oldest_batch(client);
                 }
                 for pop in ["LPOP", "RPOP"] {
                     let left = pop == "LPOP";
@@ -179,9 +181,9 @@ fn a_missing_element_is_an_error() {
     with_client(|client, _| {
         client.run(&["RPUSH", "list", &"x".repeat(9000), "1", "2"]);
         client.with_context(&["LRANGE", "list", "0", "-1"], |cx, _| {
-            assert!(TestProbe(cx).items(b"list", 0..3, ListEnd::Left).is_ok());
-            assert!(TestProbe(cx).items(b"list", 0..4, ListEnd::Left).is_err());
-            assert!(TestProbe(cx).read_names(b"list", 4).is_err());
+            assert!(TestProbe(cx).read_list_range(b"list", 0..3, ListEnd::Left).is_ok());
+            assert!(TestProbe(cx).read_list_range(b"list", 0..4, ListEnd::Left).is_err());
+            assert!(TestProbe(cx).read_element_names(b"list", 4).is_err());
         });
         client.run(&["ZADD", "set", "0", &"x".repeat(9000), "1", "a", "2", "b"]);
         client.with_context(&["ZPOPMIN", "set", "4"], |cx, _| {

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 
 use super::client::Client;
 use aryavarth_types::stream::{
-    BlockSize, Stream, StreamId, TrimOptions, TrimPrecision, TrimThreshold,
+    BlockSizeLimits, Stream, StreamId, TrimOptions, TrimPrecision, TrimThreshold,
 };
 use fastrand::Rng;
 
@@ -129,7 +129,7 @@ impl CollectionModel for Capped {
         };
         let precision = match random.u8(..5) {
             0 => TrimPrecision::Exact,
-            _ => TrimPrecision::Blocks { limit: Some(BlockSize::LARGEST.trim_limit()) },
+            _ => TrimPrecision::Blocks { limit: Some(BlockSizeLimits::LARGEST.trim_limit()) },
         };
         // At 600 bytes each, about six entries fit in a block.
         self.add(client, 600, TrimOptions { threshold, precision });

@@ -16,7 +16,9 @@ fn remove_expiring(data: &Data) {
     for key in data.databases().elements_keyspace().range(..).keys() {
         let key = key.unwrap();
         let element = ElementRef { key: &key, value: &[] };
-        if element.is_in(CollectionPart::Expiring) || element.is_in(CollectionPart::Deadlines) {
+        if element.belongs_to_part(CollectionPart::Expiring)
+            || element.belongs_to_part(CollectionPart::Deadlines)
+        {
             batch.in_keyspace(ELEMENTS.number).remove(&key);
         }
     }
@@ -32,14 +34,14 @@ fn fields_may_be_removed_while_a_hash_is_read() {
         client.with_context(&["HKEYS", "hash"], |cx, args| {
             TestProbe(cx).queue().propose_now();
             let mut bytes = Vec::new();
-            let data = TestProbe(cx).access().data();
+            let data = TestProbe(cx).data_access().data();
             let header = |reply: &mut Reply<'_>, count| {
                 remove_expiring(data);
-                reply.array(count);
+                reply.array_header(count);
             };
             let show = |reply: &mut Reply<'_>, name: &[u8], _: &[u8]| reply.bulk(name);
             let mut reply = Reply::new(&mut bytes, Protocol::Two);
-            cx.hash(&args[1]).reply_with_all(&mut reply, header, show).unwrap();
+            cx.hash(&args[1]).reply_with_all_fields(&mut reply, header, show).unwrap();
             assert_eq!(bytes, b"*2\r\n$1\r\na\r\n$1\r\nb\r\n");
         });
     });

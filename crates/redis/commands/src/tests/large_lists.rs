@@ -8,7 +8,8 @@ use super::client::{Client, try_run, with_client};
 /// Returns the storage positions of the first and last items of the large list stored at `list`.
 fn positions(client: &mut Client<'_>) -> [u64; 2] {
     client.with_context(&["LRANGE", "list", "0", "-1"], |cx, _| {
-        [ListEnd::Left, ListEnd::Right].map(|end| TestProbe(cx).position(b"list", end).unwrap())
+        [ListEnd::Left, ListEnd::Right]
+            .map(|end| TestProbe(cx).list_end_position(b"list", end).unwrap())
     })
 }
 

@@ -6,8 +6,10 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use fastrand::Rng;
 
-use super::client::{Client, with_log};
-use super::stepped_log::{CollectionModel, CommitTiming, SteppedLog, check_against_model, propose};
+use super::client::{Client, with_client_and_log};
+use super::stepped_log::{
+    CollectionModel, CommitTiming, ManualCommitLog, check_against_model, propose_open_batch,
+};
 
 /// Returns a member that is long enough to force a collection into the large representation.
 fn long_member() -> String {
@@ -91,13 +93,13 @@ fn roll_back(client: &mut Client<'_>, model: &Model, random: &mut Rng) {
 }
 
 fn run(seed: u64, commit: CommitTiming) {
-    with_log(
-        |store| SteppedLog::new(store, commit),
+    with_client_and_log(
+        |store| ManualCommitLog::new(store, commit),
         |client, log| {
             let mut random = Rng::with_seed(seed);
             let mut model = Model::new();
             add(client, &mut model, &long_member(), 0);
-            propose(client);
+            propose_open_batch(client);
             let mut proposed = model.clone();
             for _ in 0..3000 {
                 let member = format!("m{}", random.u8(..40));
@@ -105,11 +107,11 @@ fn run(seed: u64, commit: CommitTiming) {
                     0..4 => add(client, &mut model, &member, random.u8(..10)),
                     4..7 => remove(client, &mut model, &member),
                     7 | 8 => {
-                        propose(client);
+                        propose_open_batch(client);
                         proposed.clone_from(&model);
                     }
-                    9 | 10 => log.apply(),
-                    11 | 12 => log.complete(client),
+                    9 | 10 => log.apply_next_batch(),
+                    11 | 12 => log.complete_oldest_batch(client),
                     13 => {
                         log.reject_open_batch(client);
                         model.clone_from(&proposed);
@@ -127,7 +129,7 @@ fn run(seed: u64, commit: CommitTiming) {
                 .data()
                 .databases()
                 .elements_keyspace()
-                .in_order(|view| view.elements_before(b"|"))
+                .in_order(|view| view.count_elements_before(b"|"))
                 .unwrap();
             assert_eq!(elements, 1 + 2 * model.len() as u64);
         },
@@ -152,8 +154,8 @@ fn check_chances(client: &mut Client<'_>, command: &[&str]) {
 
 #[test]
 fn all_elements_have_the_same_chance() {
-    with_log(
-        |store| SteppedLog::new(store, CommitTiming::Later),
+    with_client_and_log(
+        |store| ManualCommitLog::new(store, CommitTiming::Later),
         |client, log| {
             let mut model = Model::new();
             add(client, &mut model, &long_member(), 0);
@@ -165,10 +167,10 @@ fn all_elements_have_the_same_chance() {
                 add(client, &mut model, &format!("new{batch}"), 1);
                 add(client, &mut model, &(batch + 3).to_string(), 9);
                 if batch < 2 {
-                    propose(client);
+                    propose_open_batch(client);
                 }
             }
-            log.apply();
+            log.apply_next_batch();
             add(client, &mut model, "new2", 5);
             add(client, &mut model, "0", 5);
             add(client, &mut model, "1", 5);
@@ -180,8 +182,8 @@ fn all_elements_have_the_same_chance() {
 
 #[test]
 fn fields_that_expire_have_the_same_chance() {
-    with_log(
-        |store| SteppedLog::new(store, CommitTiming::Later),
+    with_client_and_log(
+        |store| ManualCommitLog::new(store, CommitTiming::Later),
         |client, log| {
             client.run(&["HSET", "h", &long_member(), ""]);
             (0..10).for_each(|number| _ = client.run(&["HSET", "h", &number.to_string(), ""]));

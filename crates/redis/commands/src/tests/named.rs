@@ -34,7 +34,7 @@ fn run(client: &mut Client<'_>, words: &[&str]) -> (String, Vec<(Vec<u8>, String
     let reply = client.run(words);
     let changes = client.with_context(&["EXISTS"], |cx, _| {
         let mut changes = Vec::new();
-        TestProbe(cx).queue().for_each_uncommitted(|operation| {
+        TestProbe(cx).queue().for_each_uncommitted_write(|operation| {
             let key = operation.key.get(ID..).unwrap_or_default().to_vec();
             changes.push((key, format!("{:?}", operation.effect)));
         });

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::client::{Client, with_log};
+use super::client::{Client, with_client_and_log};
 use aryavarth::KvStore;
 use aryavarth_write_path::{BatchError, BatchNumber, Log, ProposalStatus, ProposedBatch, QueueId};
 use fastrand::Rng;
@@ -20,7 +20,7 @@ pub enum CommitTiming {
 }
 
 /// A log whose batches are applied and completed step by step under the control of a test.
-pub struct SteppedLog {
+pub struct ManualCommitLog {
     store: KvStore,
     commit: CommitTiming,
     refuses: AtomicBool,
@@ -33,7 +33,7 @@ struct InFlight {
     pending: Option<Arc<ProposedBatch>>,
 }
 
-impl Log for SteppedLog {
+impl Log for ManualCommitLog {
     fn propose(&self, proposed: &Arc<ProposedBatch>) -> Result<ProposalStatus, BatchError> {
         if self.refuses.load(Ordering::Relaxed) {
             return Err(BatchError::NotLed);
@@ -53,15 +53,15 @@ impl Log for SteppedLog {
     }
 }
 
-impl SteppedLog {
-    pub fn new(store: KvStore, commit: CommitTiming) -> SteppedLog {
+impl ManualCommitLog {
+    pub fn new(store: KvStore, commit: CommitTiming) -> ManualCommitLog {
         let refuses = AtomicBool::new(false);
         let in_flight = Mutex::default();
-        SteppedLog { store, commit, refuses, in_flight }
+        ManualCommitLog { store, commit, refuses, in_flight }
     }
 
     /// Applies the next batch, if there is one.
-    pub fn apply(&self) {
+    pub fn apply_next_batch(&self) {
         let next = self.in_flight.lock().iter_mut().find_map(|batch| batch.pending.take());
         if let Some(proposed) = next {
             self.store.write_unsynced(&proposed.batch).unwrap();
@@ -69,7 +69,7 @@ impl SteppedLog {
     }
 
     /// Completes the oldest in-flight batch, provided that it has been applied or rejected.
-    pub fn complete(&self, client: &mut Client<'_>) {
+    pub fn complete_oldest_batch(&self, client: &mut Client<'_>) {
         let mut in_flight = self.in_flight.lock();
         let Some(InFlight { number, pending: None }) = in_flight.front() else { return };
         let number = *number;
@@ -81,20 +81,20 @@ impl SteppedLog {
     /// Proposes the open batch and makes the log reject it.
     pub fn reject_open_batch(&self, client: &mut Client<'_>) {
         self.refuses.store(true, Ordering::Relaxed);
-        propose(client);
+        propose_open_batch(client);
         self.refuses.store(false, Ordering::Relaxed);
     }
 
     pub fn commit_all(&self, client: &mut Client<'_>) {
-        propose(client);
+        propose_open_batch(client);
         while !self.in_flight.lock().is_empty() {
-            self.apply();
-            self.complete(client);
+            self.apply_next_batch();
+            self.complete_oldest_batch(client);
         }
     }
 }
 
-pub fn propose(client: &mut Client<'_>) {
+pub fn propose_open_batch(client: &mut Client<'_>) {
     client.queue().flush();
 }
 
@@ -117,22 +117,22 @@ pub fn check_against_model<M: CollectionModel>() {
 }
 
 fn compare_with_seed<M: CollectionModel>(seed: u64, commit: CommitTiming) {
-    with_log(
-        |store| SteppedLog::new(store, commit),
+    with_client_and_log(
+        |store| ManualCommitLog::new(store, commit),
         |client, log| {
             let mut random = Rng::with_seed(seed);
             let mut model = M::create(client);
-            propose(client);
+            propose_open_batch(client);
             let mut proposed = model.clone();
             for _ in 0..2000 {
                 match random.u8(..16) {
                     0..8 => model.change(client, &mut random),
                     8 => {
-                        propose(client);
+                        propose_open_batch(client);
                         proposed.clone_from(&model);
                     }
-                    9 => log.apply(),
-                    10 => log.complete(client),
+                    9 => log.apply_next_batch(),
+                    10 => log.complete_oldest_batch(client),
                     11 => {
                         log.reject_open_batch(client);
                         model.clone_from(&proposed);

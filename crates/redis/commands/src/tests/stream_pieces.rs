@@ -1,13 +1,13 @@
 //! Tests for large streams, whose blocks are stored in pieces. Joining the pieces must produce the
 //! same blocks as the small representation, and each command must write only a few pieces.
 
-use aryavarth_keyspace::handles::stream::{EntryRange, NeededStreamPart};
+use aryavarth_keyspace::handles::stream::{EntryRange, StreamLoadScope};
 use aryavarth_types::stream::{Stream, StreamId, TrimOptions, TrimPrecision, TrimThreshold};
 use aryavarth_types::types::Collection;
 use fastrand::Rng;
 
 use super::client::{Client, with_client};
-use super::stepped_log::{CollectionModel, check_against_model, propose};
+use super::stepped_log::{CollectionModel, check_against_model, propose_open_batch};
 
 fn run(client: &mut Client<'_>, command: &str) -> String {
     client.run(&command.split(' ').collect::<Vec<_>>())
@@ -105,10 +105,10 @@ impl CollectionModel for Whole {
     }
 
     fn check(&self, client: &mut Client<'_>) {
-        let all = [NeededStreamPart::Range(EntryRange::starting_at(StreamId::MIN, usize::MAX))];
+        let all = [StreamLoadScope::Range(EntryRange::starting_at(StreamId::MIN, usize::MAX))];
         let joined = |stream: &Stream<'_>| {
             let mut stream = stream.clone().into_owned();
-            stream.join_pieces().unwrap();
+            stream.merge_block_pieces().unwrap();
             (stream.count(), stream.block_count(), encoded(&stream))
         };
         let found = client
@@ -125,7 +125,7 @@ fn pieces_add_up_to_the_blocks_of_a_small_stream() {
         for _ in 0..1500 {
             model.change(client, &mut random);
             model.check(client);
-            propose(client);
+            propose_open_batch(client);
         }
     });
 }
@@ -171,7 +171,7 @@ fn a_change_of_one_entry_writes_at_most_a_kibibyte() {
             run(client, "XGROUP CREATE s g 0");
             let mut measure = |command: &dyn Fn(u64) -> String| {
                 let written = (1..=ROUNDS).map(|round| {
-                    propose(client);
+                    propose_open_batch(client);
                     run(client, &command(round));
                     client.queue().open_batch_size().1
                 });

@@ -6,7 +6,7 @@ use aryavarth_types::range::overwrite;
 use fastrand::Rng;
 
 use super::client::{Client, with_client};
-use super::stepped_log::{CollectionModel, check_against_model, propose};
+use super::stepped_log::{CollectionModel, check_against_model, propose_open_batch};
 
 /// Overhead of a log record in bytes, excluding its key and value, rounded up.
 const RECORD_OVERHEAD: u64 = 32;
@@ -26,7 +26,7 @@ fn bulk(bytes: &[u8]) -> String {
 /// Runs `count` commands, each in its own batch, and returns the average number of bytes written.
 fn mean_bytes(client: &mut Client<'_>, count: u64, line: impl Fn(u64) -> String) -> u64 {
     let written = (0..count).map(|number| {
-        propose(client);
+        propose_open_batch(client);
         run(client, &line(number));
         let (records, bytes) = client.queue().open_batch_size();
         bytes + records as u64 * RECORD_OVERHEAD
@@ -109,7 +109,7 @@ fn repeated_ttl_updates_give_a_long_value_a_separate_root_record() {
         client.run(&["SET", "s", &number]);
         run(client, "EXPIRE s 999");
         assert!(
-            client.with_context(&["GET", "s"], |cx, _| TestProbe(cx).collection(b"s").is_err())
+            client.with_context(&["GET", "s"], |cx, _| TestProbe(cx).collection_id(b"s").is_err())
         );
         for seconds in 800..832 {
             assert_eq!(run(client, &format!("GETEX s EX {seconds}")), bulk(number.as_bytes()));
@@ -136,7 +136,10 @@ fn a_hyperloglog_keeps_its_bytes_and_writes_little_at_each_size() {
                 model.add(element.as_bytes()).unwrap();
             }
             assert_eq!(stored(client), model.as_bytes());
-            assert_eq!(run(client, "PFCOUNT s"), format!(":{}\r\n", model.estimate().unwrap()));
+            assert_eq!(
+                run(client, "PFCOUNT s"),
+                format!(":{}\r\n", model.estimate_cardinality().unwrap())
+            );
             assert_eq!(run(client, "GETRANGE s 1 3"), bulk(b"YLL"));
             if round % 5 == 0 {
                 // `SETRANGE` converts the value's storage from fragments to chunks.

@@ -24,7 +24,7 @@ impl Path {
     pub fn candidate_children(&self, step: usize, length: usize) -> Option<CandidateChildren<'_>> {
         let place = |index| clamp_index(index, length);
         Some(match self.steps.get(step)? {
-            _ if step == 0 && uses_root(&self.steps) => CandidateChildren::All,
+            _ if step == 0 && references_root(&self.steps) => CandidateChildren::All,
             PathStep::Name(name) => CandidateChildren::Name(name),
             PathStep::Index(index) => CandidateChildren::Index(place(*index)),
             PathStep::Slice { start, end, .. } => {
@@ -47,7 +47,7 @@ impl Path {
     /// kept for error messages.
     pub fn suffix_from(&self, step: usize) -> Path {
         let mut steps = self.steps[step..].to_vec();
-        match steps.first_mut().filter(|_| !uses_root(&self.steps)) {
+        match steps.first_mut().filter(|_| !references_root(&self.steps)) {
             Some(PathStep::Index(index)) => *index = 0,
             Some(PathStep::Slice { start, end, .. }) => (*start, *end) = (None, None),
             _ => {}
@@ -57,6 +57,6 @@ impl Path {
 }
 
 /// Returns whether any filter in `steps` refers to the document root, `$`.
-pub(super) fn uses_root(steps: &[PathStep]) -> bool {
-    steps.iter().any(|step| matches!(step, PathStep::Filter(filter) if filter.uses_root()))
+pub(super) fn references_root(steps: &[PathStep]) -> bool {
+    steps.iter().any(|step| matches!(step, PathStep::Filter(filter) if filter.references_root()))
 }

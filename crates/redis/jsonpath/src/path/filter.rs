@@ -52,10 +52,10 @@ pub(super) const OPERATORS: [(&str, Operator); 7] = [
 ];
 
 impl Filter {
-    pub(super) fn uses_root(&self) -> bool {
+    pub(super) fn references_root(&self) -> bool {
         match self {
-            Filter::Any(parts) | Filter::All(parts) => parts.iter().any(Filter::uses_root),
-            Filter::Not(filter) => filter.uses_root(),
+            Filter::Any(parts) | Filter::All(parts) => parts.iter().any(Filter::references_root),
+            Filter::Not(filter) => filter.references_root(),
             Filter::Exists(term) => term.uses_root(),
             Filter::Comparison(left, _, right) => left.uses_root() || right.uses_root(),
         }
@@ -66,7 +66,7 @@ impl Filter {
         value: &'v Value,
         search: &mut PathEvaluator<'v, '_, '_>,
     ) -> Result<bool, JsonError> {
-        search.budget.spend(1)?;
+        search.budget.charge_steps(1)?;
         match self {
             Filter::Any(parts) => any(parts, |it| it.accepts(value, search)),
             Filter::All(parts) => Ok(!any(parts, |it| Ok(!it.accepts(value, search)?))?),
@@ -85,7 +85,7 @@ impl Filter {
 impl FilterOperand {
     fn uses_root(&self) -> bool {
         match self {
-            FilterOperand::Current(steps) => excerpt::uses_root(steps),
+            FilterOperand::Current(steps) => excerpt::references_root(steps),
             FilterOperand::Root(_) => true,
             FilterOperand::Literal(_) => false,
         }
@@ -195,7 +195,7 @@ impl RegexCache {
         }
         let Some((expression, size)) = &self.0[pattern] else { return Ok(false) };
         let steps = (1 + text.len()).saturating_mul(size / PROGRAM_BYTES_PER_STEP);
-        budget.spend(steps)?;
+        budget.charge_steps(steps)?;
         if steps > UNINTERRUPTED_STEPS
             && let Some(is_match) = long_match::is_match(pattern, text, budget)?
         {
@@ -210,7 +210,7 @@ fn compile(
     budget: &mut WorkBudget<'_>,
 ) -> Result<Option<(Regex, usize)>, JsonError> {
     for size in PROGRAM_SIZES {
-        budget.spend(pattern.len().saturating_mul(STEPS_PER_PATTERN_BYTE))?;
+        budget.charge_steps(pattern.len().saturating_mul(STEPS_PER_PATTERN_BYTE))?;
         // The regex is compiled for both forward and reverse matching, and each direction has its
         // own cache.
         budget.charge_allocation(2 * (size + CACHE_SIZE))?;

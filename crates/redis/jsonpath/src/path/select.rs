@@ -31,7 +31,7 @@ impl<'v, 'b, 'g> PathEvaluator<'v, 'b, 'g> {
         self.add(from, &mut matches)?;
         for step in steps {
             let mut next = self.unused.pop().unwrap_or_default();
-            self.budget.spend(1)?;
+            self.budget.charge_steps(1)?;
             matches.iter().try_for_each(|value| self.take_step(step, value, &mut next))?;
             self.recycle_buffer(std::mem::replace(&mut matches, next));
         }
@@ -49,7 +49,7 @@ impl<'v, 'b, 'g> PathEvaluator<'v, 'b, 'g> {
         value: &'v Value,
         found: &mut Vec<&'v Value>,
     ) -> Result<(), JsonError> {
-        self.budget.spend(1)?;
+        self.budget.charge_steps(1)?;
         let elements = value.as_array().map_or(&[][..], Vec::as_slice);
         // As in Redis, a negative index that is out of range is clamped to the first element.
         let place = |index: i64| crate::array::clamp_index(index, elements.len());
@@ -91,7 +91,7 @@ impl<'v, 'b, 'g> PathEvaluator<'v, 'b, 'g> {
         if found.len() == MAX_MATCHES {
             return Err(JsonError::ManyMatches);
         }
-        self.budget.spend(1)?;
+        self.budget.charge_steps(1)?;
         self.budget.reserve(found, 1)?;
         found.push(value);
         Ok(())

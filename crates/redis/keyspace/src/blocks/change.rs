@@ -3,13 +3,14 @@
 
 use std::cell::RefCell;
 
-use aryavarth::{DiskWait, Effect, RangeEnd};
+use aryavarth::{DiskWaitPolicy, RangeEnd, WriteEffect};
 use aryavarth_types::blocks::{self, Block, BlockEdit, BlockItem, FillLevel, InsertionOrder};
 use aryavarth_types::elements::{CollectionId, part_prefix, suffix};
 use aryavarth_write_path::QueueState;
 
 use super::{
-    BlockReadError, Blocks, CachedBlock, CommittedElements, ElementLocation, Record, Result, parse,
+    BlockReadError, CachedBlock, CommittedElements, ElementBlockReader, ElementLocation, Record,
+    Result, parse,
 };
 
 /// A modification of a single collection element.
@@ -65,9 +66,9 @@ impl BlockEditor {
         let records = self.edit.records();
         let recent = self.recent.get_mut();
         records.operations().for_each(|it| state.stage_record(it.key, it.effect));
-        if recent.is_in_part_of(key) {
+        if recent.is_in_same_collection_part(key) {
             match records.operations().next().map(|it| (it.key, it.effect)) {
-                Some((own, Effect::Set { value, .. })) => recent.set(own, value, &[]),
+                Some((own, WriteEffect::Set { value, .. })) => recent.set(own, value, &[]),
                 _ => recent.clear(),
             }
         }
@@ -86,7 +87,7 @@ impl CommittedElements<'_> {
         // Even an element that gets a record of its own may split an existing block when it is
         // added.
         let may_meet_block = match change {
-            ElementUpdate::Add(..) => blocks::part_uses_blocks(key),
+            ElementUpdate::Add(..) => blocks::supports_block_packing(key),
             ElementUpdate::Replace(_) | ElementUpdate::Remove => blocks::may_be_in_block(key),
         };
         let mut rest = RemainingWork::Single;
@@ -111,10 +112,10 @@ impl CommittedElements<'_> {
                 }
             }
             RemainingWork::Single => {
-                if self.waiting == DiskWait::Refused {
+                if self.waiting == DiskWaitPolicy::Refused {
                     // Prefetch the records that the store will compare with this key when it
                     // applies the change.
-                    self.keyspace.reader().request_if_cold(key);
+                    self.keyspace.reader().queue_fetch_if_uncached(key);
                 }
                 state.stage_element(key, change.value());
             }
@@ -135,12 +136,12 @@ fn change_block(
             if left == FillLevel::Low { RemainingWork::Merge } else { RemainingWork::Nothing }
         }),
         (_, Some(item)) => edit.set(block, item).map(|()| RemainingWork::Nothing),
-        (_, None) => edit.split_around(block, suffix(key)).map(|()| RemainingWork::Single),
+        (_, None) => edit.split_at_suffix(block, suffix(key)).map(|()| RemainingWork::Single),
     };
     rest.ok_or(BlockReadError::Malformed)
 }
 
-impl<'b> Blocks<'b> {
+impl<'b> ElementBlockReader<'b> {
     fn change(
         &self,
         key: &[u8],

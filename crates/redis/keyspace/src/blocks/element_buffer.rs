@@ -63,7 +63,7 @@ impl<'s> BufferedElement<'s> {
 
     /// Assembles the element's full key in `buffer`, and returns it together with the value.
     #[inline]
-    pub fn with_key(self, buffer: &'s mut Vec<u8>) -> ElementRef<'s> {
+    pub fn assemble_key_and_value(self, buffer: &'s mut Vec<u8>) -> ElementRef<'s> {
         let start = self.part(self.span.start);
         let middle = self.part((self.span.middle, self.span.value));
         let length = start.len() + middle.len() + usize::from(self.span.zeros);
@@ -77,7 +77,7 @@ impl<'s> BufferedElement<'s> {
 
     pub fn key(self) -> Vec<u8> {
         let mut key = Vec::new();
-        self.with_key(&mut key);
+        self.assemble_key_and_value(&mut key);
         key
     }
 
@@ -110,7 +110,7 @@ impl ElementBuffer {
 
     /// Returns a copy of the element at index `number`. A very long value is moved out instead,
     /// leaving only its key in the buffer.
-    pub fn take(&mut self, number: usize) -> Option<Element> {
+    pub fn take_element(&mut self, number: usize) -> Option<Element> {
         let element = self.get(number)?;
         if element.value().len() < MAX_BUFFER_BYTES {
             return Some(element.to_element());
@@ -154,7 +154,7 @@ impl ElementBuffer {
         (self.bytes.len() - bytes.len()) as u32
     }
 
-    pub(super) fn push_single(&mut self, key: &[u8], value: &[u8]) {
+    pub(super) fn push_element(&mut self, key: &[u8], value: &[u8]) {
         let middle = self.append(key);
         self.end_element(middle, value, InsertionOrder::NONE);
     }
@@ -170,11 +170,12 @@ impl ElementBuffer {
     /// Appends the block's elements at the indexes in `numbers`. `part` is the common prefix of
     /// their keys.
     pub(super) fn push_block(&mut self, part: &[u8], block: &Block<'_>, numbers: Range<usize>) {
-        let (prefix, zeros, width) = block.shared_encoding();
+        let (prefix, zeros, width) = block.encoding_parameters();
         let has_whole_names = zeros == 0 && part.len() + prefix.len() <= KEY_OVERHEAD;
-        if !has_whole_names && !(ElementRef { key: part, value: &[] }).is_in(CollectionPart::Items)
+        if !has_whole_names
+            && !(ElementRef { key: part, value: &[] }).belongs_to_part(CollectionPart::Items)
         {
-            for element in block.slice(numbers) {
+            for element in block.iter_range(numbers) {
                 let middle = self.append(part);
                 block.write_suffix(&element, &mut self.bytes);
                 self.end_element(middle, element.value, element.arrival);
@@ -186,7 +187,7 @@ impl ElementBuffer {
         let mut end = self.append(block.encoded_range(numbers.clone()));
         let start = (first, end);
         let zeros = zeros as u8;
-        self.spans.extend(block.slice(numbers).map(|element| {
+        self.spans.extend(block.iter_range(numbers).map(|element| {
             let middle = end + width as u32;
             let value = middle + element.middle.len() as u32;
             end = value + element.value.len() as u32;

@@ -14,13 +14,13 @@ use std::ops::Range;
 use aryavarth_types::elements::{part_prefix, suffix};
 use aryavarth_write_path::ChangedRecord;
 
-use super::{BlockReadError, Blocks, ElementKeyRange, Record, Result, parse};
+use super::{BlockReadError, ElementBlockReader, ElementKeyRange, Record, Result, parse};
 
 /// A range of indexes for picking a random element by rejection sampling.
 ///
 /// Each element in the key range corresponds to exactly one index. Some indexes refer to outdated
 /// records or to elements outside the key range, and drawing one of them requires another try.
-pub struct SamplingTickets<'k> {
+pub struct SampleSpace<'k> {
     keys: ElementKeyRange<'k>,
     /// The ranks of the committed elements in the store. The lowest sample indexes map to these
     /// elements.
@@ -28,13 +28,14 @@ pub struct SamplingTickets<'k> {
     pub count: u64,
 }
 
-impl<'b> Blocks<'b> {
+impl<'b> ElementBlockReader<'b> {
     /// Returns the number of elements in a key range.
     pub fn count(&self, (from, to): ElementKeyRange<'_>) -> Result<u64> {
         if from >= to {
             return Ok(0);
         }
-        let stored = self.view.elements_before(to)? - self.view.elements_before(from)?;
+        let stored =
+            self.view.count_elements_before(to)? - self.view.count_elements_before(from)?;
         let growth = self.changes((from, to)).map(|it| self.growth(&it)).sum::<Result<i64>>()?;
         let behind = |key| self.cut(key).map(|cut| cut.map_or(0, |(_, rest)| rest.len() as u64));
         Ok((stored.saturating_add_signed(growth) + behind(from)?).saturating_sub(behind(to)?))
@@ -43,21 +44,22 @@ impl<'b> Blocks<'b> {
     /// Returns the block that spans `key`, and the indexes of its elements at or after `key`.
     fn cut(&self, key: &[u8]) -> Result<Option<(Record<'b>, Range<usize>)>> {
         let Some(record) = self.block_spanning(key)? else { return Ok(None) };
-        let rest = self
-            .content(&record, |_, bytes| parse(bytes).map(|it| it.rank(suffix(key))..it.count()))?;
+        let rest = self.content(&record, |_, bytes| {
+            parse(bytes).map(|it| it.rank(suffix(key))..it.element_count())
+        })?;
         Ok(Some((record, rest)))
     }
 
     fn changes(&self, keys: ElementKeyRange<'_>) -> impl Iterator<Item = ChangedRecord<'b>> {
         self.changed
             .into_iter()
-            .flat_map(move |it| it.written_in_range(keys).chain(it.removed_in_range(keys)))
+            .flat_map(move |it| it.writes_in_range(keys).chain(it.removals_in_range(keys)))
     }
 
     /// Returns the element count of an uncommitted record minus that of its stored version.
     fn growth(&self, record: &ChangedRecord<'_>) -> Result<i64> {
         let stored = record.stored_element_count(self.view.version(), || {
-            let found = self.view.floor(record.key)?.filter(|(_, is_equal)| *is_equal);
+            let found = self.view.floor_record(record.key)?.filter(|(_, is_equal)| *is_equal);
             Ok::<_, BlockReadError>(found.map_or(0, |(stored, _)| stored.element_count()))
         })?;
         Ok(record.elements as i64 - stored as i64)
@@ -74,7 +76,7 @@ impl<'b> Blocks<'b> {
             growth.push(growth[growth.len() - 1] + self.growth(record)?);
         }
         let cut = self.cut(keys.0)?;
-        let first = self.view.elements_before(keys.0)?;
+        let first = self.view.count_elements_before(keys.0)?;
         let across = cut.as_ref().map_or(0, |(_, rest)| rest.len() as u64);
         let mut found = Vec::with_capacity(ranks.len());
         for rank in ranks {
@@ -102,7 +104,7 @@ impl<'b> Blocks<'b> {
             let middle = low.midpoint(high);
             let record = changes[middle];
             let start =
-                self.view.elements_before(record.key)?.saturating_add_signed(growth[middle]);
+                self.view.count_elements_before(record.key)?.saturating_add_signed(growth[middle]);
             match rank.checked_sub(start) {
                 None => high = middle,
                 Some(number) if number >= record.elements => low = middle + 1,
@@ -130,25 +132,26 @@ impl<'b> Blocks<'b> {
         }
     }
 
-    pub fn sampling_tickets<'k>(&self, keys: ElementKeyRange<'k>) -> Result<SamplingTickets<'k>> {
+    pub fn sample_space<'k>(&self, keys: ElementKeyRange<'k>) -> Result<SampleSpace<'k>> {
         let across = self.block_spanning(keys.0)?.filter(|it| matches!(it, Record::Stored(_)));
-        let first = self.view.elements_before(keys.0)? - across.map_or(0, |it| it.elements());
-        let stored = first..self.view.elements_before(keys.1)?;
-        let changed = self.changed.map_or(0, aryavarth_write_path::ChangedRecords::sample_space);
-        Ok(SamplingTickets { keys, count: stored.end - first + changed, stored })
+        let first = self.view.count_elements_before(keys.0)? - across.map_or(0, |it| it.elements());
+        let stored = first..self.view.count_elements_before(keys.1)?;
+        let changed =
+            self.changed.map_or(0, aryavarth_write_path::ChangedRecords::sample_space_size);
+        Ok(SampleSpace { keys, count: stored.end - first + changed, stored })
     }
 
     /// Returns the key of the element at the sample index `lot`, or `None` if there is no element
     /// at that index.
-    pub fn key_for_ticket(
+    pub fn key_at_sample_index(
         &self,
-        SamplingTickets { keys, stored, .. }: &SamplingTickets<'_>,
+        SampleSpace { keys, stored, .. }: &SampleSpace<'_>,
         lot: u64,
     ) -> Result<Option<Vec<u8>>> {
         let place = match (stored.start + lot).checked_sub(stored.end) {
             Some(lot) => self
                 .changed
-                .and_then(|it| it.sample_at(lot))
+                .and_then(|it| it.record_at_sample_index(lot))
                 .map(|(it, number)| (Record::Changed(it), number)),
             None => match self.view.nth_element(stored.start + lot) {
                 Some((it, number)) if !self.is_outdated(&it)? => Some((Record::Stored(it), number)),

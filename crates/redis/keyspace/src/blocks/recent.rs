@@ -29,17 +29,19 @@ impl CachedBlock {
         self.ends = (key.len(), key.len() + block.len());
     }
 
-    pub(super) fn is_in_part_of(&self, key: &[u8]) -> bool {
+    pub(super) fn is_in_same_collection_part(&self, key: &[u8]) -> bool {
         self.bytes.starts_with(part_prefix(key))
     }
 
     /// Returns the cached block and its key, if the element with `key` is known to belong in it.
     pub(super) fn block_for(&self, key: &[u8]) -> Option<(&[u8], Block<'_>)> {
-        let (record, sought) =
-            self.bytes.split_at_checked(self.ends.1).filter(|_| self.is_in_part_of(key))?;
+        let (record, sought) = self
+            .bytes
+            .split_at_checked(self.ends.1)
+            .filter(|_| self.is_in_same_collection_part(key))?;
         let (own, bytes) = record.split_at(self.ends.0);
         let block = Block::parse(bytes)?;
-        (sought == key || (own <= key && block.rank(suffix(key)) < block.count()))
+        (sought == key || (own <= key && block.rank(suffix(key)) < block.element_count()))
             .then_some((own, block))
     }
 }

@@ -8,7 +8,7 @@
 use aryavarth::{IndexedRecord, RangeEnd};
 use aryavarth_types::elements::{part_prefix, suffix};
 
-use super::{Blocks, ElementBuffer, ElementKeyRange, Record, Result, parse};
+use super::{ElementBlockReader, ElementBuffer, ElementKeyRange, Record, Result, parse};
 
 struct Scan<'s> {
     keys: ElementKeyRange<'s>,
@@ -27,14 +27,15 @@ impl Scan<'_> {
         let room = self.room();
         let stretch = &mut *self.stretch;
         if !record.is_block() {
-            stretch.push_single(key, value);
+            stretch.push_element(key, value);
             return Ok(());
         }
         let block = parse(value)?;
         let part = part_prefix(key);
         let (from, to) = self.keys;
         let low = if key < from { block.rank(suffix(from)) } else { 0 };
-        let high = if to.starts_with(part) { block.rank(suffix(to)) } else { block.count() };
+        let high =
+            if to.starts_with(part) { block.rank(suffix(to)) } else { block.element_count() };
         let count = high.saturating_sub(low).min(room);
         let before = stretch.mark();
         let numbers =
@@ -47,7 +48,7 @@ impl Scan<'_> {
     }
 }
 
-impl<'b> Blocks<'b> {
+impl<'b> ElementBlockReader<'b> {
     /// Fills the buffer with up to `wanted` elements, and with at least one unless the range is
     /// empty. Returns whether more elements may follow.
     pub fn scan(
@@ -141,7 +142,7 @@ impl<'b> Blocks<'b> {
         from: RangeEnd,
     ) -> Result<impl Iterator<Item = Result<Option<Record<'b>>>> + 'r> {
         let mut stored = self.view.between(keys, from)?.fuse();
-        let mut set = self.changed.map(|it| it.written_in_range(keys));
+        let mut set = self.changed.map(|it| it.writes_in_range(keys));
         let mut next_stored = None::<IndexedRecord>;
         let mut next_set = None;
         let mut step = move || {

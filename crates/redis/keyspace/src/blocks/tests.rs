@@ -14,7 +14,9 @@ use aryavarth_write_path::{
 use fastrand::Rng;
 use parking_lot::Mutex;
 
-use super::{BlockEditor, Blocks, CommittedElements, ElementBuffer, ElementUpdate, Result};
+use super::{
+    BlockEditor, CommittedElements, ElementBlockReader, ElementBuffer, ElementUpdate, Result,
+};
 
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -47,8 +49,9 @@ impl Subject {
     fn new() -> Subject {
         let store = KvStore::in_memory().unwrap();
         let log = Arc::<Unapplied>::default();
-        let elements =
-            store.numbered_keyspace(ELEMENTS.number, ELEMENTS.name, Keyspace::ordered()).unwrap();
+        let elements = store
+            .keyspace_with_number(ELEMENTS.number, ELEMENTS.name, Keyspace::ordered())
+            .unwrap();
         let queue = WriteQueue::new(QueueId::FIRST, Arc::<Unapplied>::clone(&log), Arc::default());
         Subject {
             store,
@@ -93,7 +96,7 @@ impl Subject {
 }
 
 fn check(
-    blocks: &Blocks<'_>,
+    blocks: &ElementBlockReader<'_>,
     model: &Model,
     [from, to]: &[Vec<u8>; 2],
     random: &mut Rng,
@@ -124,9 +127,10 @@ fn check(
         }
     }
     if random.u8(..16) == 0 {
-        let lots = blocks.sampling_tickets(keys)?;
-        let mut drawn: Vec<_> =
-            (0..lots.count).filter_map(|lot| blocks.key_for_ticket(&lots, lot).unwrap()).collect();
+        let lots = blocks.sample_space(keys)?;
+        let mut drawn: Vec<_> = (0..lots.count)
+            .filter_map(|lot| blocks.key_at_sample_index(&lots, lot).unwrap())
+            .collect();
         drawn.sort();
         assert!(drawn.iter().eq(expected.iter().map(|it| it.0)));
     }
@@ -160,7 +164,7 @@ fn run(seed: u64) {
                 let model = subject.model.clone();
                 let start = subject.queue.lock().begin_request();
                 (0..5).for_each(|_| change(&mut subject, &mut random));
-                subject.queue.lock().undo_request(start);
+                subject.queue.lock().roll_back_request(start);
                 subject.model = model;
                 subject.editor.invalidate_cache();
             }
@@ -169,7 +173,9 @@ fn run(seed: u64) {
                 let mut keys = [key(&mut random), key(&mut random)];
                 let mut state = subject.queue.lock();
                 keys.sort();
-                let check = |blocks: &Blocks<'_>| check(blocks, &subject.model, &keys, &mut random);
+                let check = |blocks: &ElementBlockReader<'_>| {
+                    check(blocks, &subject.model, &keys, &mut random)
+                };
                 CommittedElements::latest(&subject.elements)
                     .read(state.changed_records(id), check)
                     .unwrap();

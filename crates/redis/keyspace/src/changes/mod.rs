@@ -36,7 +36,7 @@ use std::time::Duration;
 use aryavarth::{Keyspace, KvStore};
 use aryavarth_resp::Args;
 use aryavarth_topology::CHANGES;
-pub use aryavarth_topology::Position;
+pub use aryavarth_topology::ChangeStreamPosition;
 use parking_lot::{Condvar, Mutex};
 
 pub use self::read::{ChangePage, ChangeQuery, ChangeQueryStart, ReadError, RecordedChange};
@@ -96,7 +96,7 @@ impl ChangeStream {
 
     pub(crate) fn open_keyspace(store: &KvStore, keep: Duration) -> aryavarth::Result<Keyspace> {
         let keyspace =
-            store.numbered_keyspace(CHANGES.number, CHANGES.name, Keyspace::ordered())?;
+            store.keyspace_with_number(CHANGES.number, CHANGES.name, Keyspace::ordered())?;
         if keyspace.number() != CHANGES.number {
             let allowed = format!("0s, as an application has the keyspace `{}`", CHANGES.name);
             let value = format!("{keep:?}");
@@ -111,7 +111,8 @@ impl ChangeStream {
 
     /// Returns whether a server has ever recorded a change stream in `store`.
     pub fn exists_in(store: &KvStore) -> bool {
-        let is_named = store.estimated_keyspaces().iter().any(|it| it.name == CHANGES.name);
+        let is_named =
+            store.keyspaces_with_estimated_len().iter().any(|it| it.name == CHANGES.name);
         let open = || store.keyspace(CHANGES.name, Keyspace::ordered());
         is_named && open().is_ok_and(|keyspace| keyspace.number() == CHANGES.number)
     }

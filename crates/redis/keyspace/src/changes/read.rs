@@ -5,7 +5,7 @@ use aryavarth_topology::{Database, ShardId};
 use aryavarth_write_path::EncodedCommands;
 
 use super::record::{self, ChangeRecord};
-use super::{ChangeStream, Position, command_keys};
+use super::{ChangeStream, ChangeStreamPosition, command_keys};
 
 /// Soft limit on the record bytes that are read for one page of changes.
 const PAGE_BYTES: usize = 1 << 20;
@@ -17,7 +17,7 @@ pub enum ChangeQueryStart {
     Oldest,
     /// Start after the newest change.
     Newest,
-    After(Position),
+    After(ChangeStreamPosition),
 }
 
 pub struct ChangeQuery {
@@ -34,15 +34,15 @@ pub struct ChangePage {
     pub changes: Vec<RecordedChange>,
     /// The position at which the next page starts. It also advances past changes that the prefix
     /// filtered out.
-    pub position: Position,
+    pub position: ChangeStreamPosition,
     /// Whether more committed changes follow this page.
     pub has_more: bool,
 }
 
 pub struct RecordedChange {
-    pub position: Position,
+    pub position: ChangeStreamPosition,
     /// The position of the last change that was committed in the same batch.
-    pub batch: Position,
+    pub batch: ChangeStreamPosition,
     pub database: Database,
     pub command: OwnedRequest,
     /// Whether the change was made while the whole dataset was being replaced.
@@ -55,7 +55,7 @@ pub enum ReadError {
         "CHANGESLOST Changes after {after} are missing: they were not kept or not recorded, or the position \
          belongs to other data. The stream continues after {resumes_after}"
     )]
-    Lost { after: Position, resumes_after: Position },
+    Lost { after: ChangeStreamPosition, resumes_after: ChangeStreamPosition },
     #[error("ERR a record of the change stream is malformed")]
     Malformed,
     #[error(transparent)]
@@ -76,21 +76,25 @@ impl ChangeStream {
         head.map(|head| self.read_until(query, head.last)).transpose()
     }
 
-    fn read_until(&self, query: &ChangeQuery, end: Position) -> Result<ChangePage, ReadError> {
+    fn read_until(
+        &self,
+        query: &ChangeQuery,
+        end: ChangeStreamPosition,
+    ) -> Result<ChangePage, ReadError> {
         let mut page = ChangePage { changes: Vec::new(), position: end, has_more: false };
         let start = match query.start {
             ChangeQueryStart::Newest => return Ok(page),
             ChangeQueryStart::After(position) if position == end => return Ok(page),
             ChangeQueryStart::After(position) => position,
-            ChangeQueryStart::Oldest => Position::ZERO,
+            ChangeQueryStart::Oldest => ChangeStreamPosition::ZERO,
         };
         let mut position = start;
         let mut bytes = 0;
-        for entry in self.keyspace.range(record::keys_after(query.shard, start)) {
+        for entry in self.keyspace.range(record::key_range_after(query.shard, start)) {
             let entry = entry?;
             let record =
                 ChangeRecord::decode(&entry.key, &entry.value).ok_or(ReadError::Malformed)?;
-            let follows = position == Position::ZERO || record.follows(position);
+            let follows = position == ChangeStreamPosition::ZERO || record.continues_from(position);
             if !follows && bytes == 0 {
                 return Err(ReadError::Lost { after: start, resumes_after: record.previous });
             }
@@ -104,7 +108,7 @@ impl ChangeStream {
             bytes += entry.value.len();
         }
         match position {
-            Position::ZERO => Ok(page),
+            ChangeStreamPosition::ZERO => Ok(page),
             // If the records stop short of the stream's end position, reading the next page will
             // report the gap.
             _ if bytes > 0 => Ok(ChangePage { position, has_more: position < end, ..page }),
@@ -120,15 +124,16 @@ impl ChangeStream {
 /// examined.
 fn add_changes(
     record: &ChangeRecord<'_>,
-    after: Position,
+    after: ChangeStreamPosition,
     query: &ChangeQuery,
     changes: &mut Vec<RecordedChange>,
-) -> Position {
+) -> ChangeStreamPosition {
     let mut database = Database::FIRST;
     let mut passed = after;
     let mut is_of_load = false;
-    let mut position = Position { number: record.first.saturating_sub(1), ..record.last };
-    let batch = Position { number: record.batch_end, ..record.last };
+    let mut position =
+        ChangeStreamPosition { number: record.first.saturating_sub(1), ..record.last };
+    let batch = ChangeStreamPosition { number: record.batch_end, ..record.last };
     EncodedCommands::for_each_command(record.commands, |command, _| {
         if command.matches_keyword(0, "SELECT") {
             let number = command.get(1).and_then(|it| str::from_utf8(it).ok()?.parse().ok());

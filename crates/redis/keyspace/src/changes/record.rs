@@ -24,7 +24,7 @@ use aryavarth::UnixMillis;
 use aryavarth_topology::ShardId;
 use aryavarth_topology::reserved::change_stream_head_key;
 
-use super::Position;
+use super::ChangeStreamPosition;
 
 /// Per-record overhead in the log, in bytes and excluding padding: the engine's header, the key,
 /// and the fixed fields of the value.
@@ -32,7 +32,8 @@ const OVERHEAD: u64 = 36 + 37 + 40;
 
 /// A sentinel position greater than that of any change record. The keys of `ReplicationSpan`
 /// records sort after it.
-pub(super) const END: Position = Position { time: u64::MAX, number: u64::MAX };
+pub(super) const END: ChangeStreamPosition =
+    ChangeStreamPosition { time: u64::MAX, number: u64::MAX };
 
 pub(super) const LOADING_MARKER: &str = "LOADING";
 
@@ -41,7 +42,7 @@ pub(super) const LOADING_MARKER: &str = "LOADING";
 pub(super) struct ChangeStreamHead {
     /// The position of the last change. In a new stream, this is an initial position that belongs
     /// to no change.
-    pub last: Position,
+    pub last: ChangeStreamPosition,
     pub offset: u64,
     /// Set while a change that bypasses write batches is in progress. If a crash leaves the flag
     /// set, the stream may be missing that change, so the next record starts a new stream.
@@ -69,8 +70,8 @@ pub struct ReplicationSpan<'s> {
     pub id: ReplicationId,
     pub offsets: Range<u64>,
     /// The position of the stream's head before the batch. `last` is its position afterwards.
-    pub(super) previous: Position,
-    pub(super) last: Position,
+    pub(super) previous: ChangeStreamPosition,
+    pub(super) last: ChangeStreamPosition,
     /// Whether the records are sent between `MULTI` and `EXEC`. Stored as flag value 1.
     pub(super) is_transaction: bool,
     /// Whether the span contains data changes rather than only messages. Stored as flag value 2.
@@ -83,11 +84,11 @@ pub struct ReplicationSpan<'s> {
 /// A stored record that holds consecutive changes from one batch.
 pub(super) struct ChangeRecord<'r> {
     /// The position of the stream's head before this record was appended.
-    pub previous: Position,
+    pub previous: ChangeStreamPosition,
     /// The number of the record's first change. All changes in the record share the timestamp of
     /// `last`.
     pub first: u64,
-    pub last: Position,
+    pub last: ChangeStreamPosition,
     /// The number of the last change in the batch that this record belongs to.
     pub batch_end: u64,
     pub offset: u64,
@@ -108,7 +109,7 @@ impl ChangeStreamHead {
     pub fn decode(value: &[u8]) -> Option<ChangeStreamHead> {
         if value.is_empty() {
             return Some(ChangeStreamHead {
-                last: Position { time: 0, number: 1 },
+                last: ChangeStreamPosition { time: 0, number: 1 },
                 offset: 0,
                 is_in_doubt: false,
                 cursor: None,
@@ -116,7 +117,7 @@ impl ChangeStreamHead {
         }
         let (last, rest) = value.split_first_chunk()?;
         let (offset, rest) = rest.split_first_chunk()?;
-        let last = Position::decode(*last);
+        let last = ChangeStreamPosition::decode(*last);
         let offset = u64::from_be_bytes(*offset);
         let cursor = rest.get(1..).and_then(ReplicationCursor::decode);
         Some(ChangeStreamHead { last, offset, is_in_doubt: rest.first() != Some(&0), cursor })
@@ -152,8 +153,8 @@ impl<'s> ReplicationSpan<'s> {
         Some(ReplicationSpan {
             id: *id,
             offsets: u64::from_be_bytes(*start)..u64::from_be_bytes(*key.last_chunk()?),
-            previous: Position::decode(*previous),
-            last: Position::decode(*last),
+            previous: ChangeStreamPosition::decode(*previous),
+            last: ChangeStreamPosition::decode(*last),
             is_transaction: flags & 1 != 0,
             has_changes: flags & 2 != 0,
             has_field_deadlines: flags & 4 != 0,
@@ -176,8 +177,8 @@ impl<'r> ChangeRecord<'r> {
         let [first, batch_end, offset] = [*first, *end, *offset].map(u64::from_be_bytes);
         let previous = *previous;
         let last = *key.last_chunk()?;
-        let previous = Position::decode(previous);
-        let last = Position::decode(last);
+        let previous = ChangeStreamPosition::decode(previous);
+        let last = ChangeStreamPosition::decode(last);
         Some(ChangeRecord { previous, first, last, batch_end, offset, commands })
     }
 
@@ -187,7 +188,7 @@ impl<'r> ChangeRecord<'r> {
 
     /// Returns whether this record continues from `position` without a gap. The record must contain
     /// changes after `position`.
-    pub fn follows(&self, position: Position) -> bool {
+    pub fn continues_from(&self, position: ChangeStreamPosition) -> bool {
         match position.is_timestamp_only() {
             true => self.previous < position,
             false if position.time == self.last.time && position.number >= self.first => true,
@@ -196,17 +197,23 @@ impl<'r> ChangeRecord<'r> {
     }
 }
 
-pub(super) fn key(shard: ShardId, last: Position) -> Vec<u8> {
+pub(super) fn change_record_key(shard: ShardId, last: ChangeStreamPosition) -> Vec<u8> {
     [&change_stream_head_key(shard)[..], &last.encode()].concat()
 }
 
 /// Returns the key range of the records that contain changes after `position`.
-pub(super) fn keys_after(shard: ShardId, position: Position) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {
-    (Bound::Excluded(key(shard, position)), Bound::Included(key(shard, END)))
+pub(super) fn key_range_after(
+    shard: ShardId,
+    position: ChangeStreamPosition,
+) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {
+    (
+        Bound::Excluded(change_record_key(shard, position)),
+        Bound::Included(change_record_key(shard, END)),
+    )
 }
 
-pub(super) fn span_key(shard: ShardId, end: u64) -> Vec<u8> {
-    [&key(shard, END)[..], &end.to_be_bytes()].concat()
+pub(super) fn replication_span_key(shard: ShardId, end: u64) -> Vec<u8> {
+    [&change_record_key(shard, END)[..], &end.to_be_bytes()].concat()
 }
 
 #[cfg(test)]
@@ -215,7 +222,7 @@ mod tests {
 
     #[test]
     fn a_head_without_a_cursor_ends_after_its_flag() {
-        let last = Position { time: 1, number: 2 };
+        let last = ChangeStreamPosition { time: 1, number: 2 };
         let mut head = ChangeStreamHead { last, offset: 8, is_in_doubt: false, cursor: None };
         let bytes = [&[1, 2, 8].map(u64::to_be_bytes).concat()[..], &[0]].concat();
         assert_eq!((ChangeStreamHead::decode(&bytes), head.encode()), (Some(head), bytes));

@@ -4,14 +4,14 @@ use std::borrow::Cow;
 use std::sync::atomic::Ordering;
 
 use aryavarth::limits::MAX_SEGMENT_SIZE;
-use aryavarth::{Effect, Operation, UnixMillis, ValueTag, WriteBatch};
+use aryavarth::{Operation, UnixMillis, ValueTag, WriteBatch, WriteEffect};
 use aryavarth_resp::cmd;
 use aryavarth_topology::reserved::change_stream_head_key;
 use aryavarth_topology::{CHANGES, Database, ShardId, log_group};
-use aryavarth_write_path::{BatchNote, ChangeRecorder, EncodedCommands};
+use aryavarth_write_path::{BatchAnnotation, ChangeRecorder, EncodedCommands};
 
 use super::record::{self, ChangeRecord, ChangeStreamHead};
-use super::{ChangeStream, Position, command_keys};
+use super::{ChangeStream, ChangeStreamPosition, command_keys};
 use crate::changes::translate;
 
 /// Size in bytes at which a change record is closed and a new one is started.
@@ -50,16 +50,16 @@ impl ChangeRecorder for ChangeStream {
     fn record(
         &self,
         shard: ShardId,
-        in_flight: Option<Effect<'_>>,
+        in_flight: Option<WriteEffect<'_>>,
         batch: &mut WriteBatch,
-        notes: &[BatchNote],
+        notes: &[BatchAnnotation],
     ) {
         if !self.is_enabled() && self.keyspace.is_empty() {
             return;
         }
         let head = || match restored_head(batch, shard).or(in_flight) {
-            Some(Effect::Set { value, .. }) => ChangeStreamHead::decode(value),
-            Some(Effect::Remove) => None,
+            Some(WriteEffect::Set { value, .. }) => ChangeStreamHead::decode(value),
+            Some(WriteEffect::Remove) => None,
             None => self.head(shard).ok().flatten(),
         };
         let changes = match self.is_enabled() {
@@ -74,7 +74,8 @@ impl ChangeRecorder for ChangeStream {
             Some(changes) => {
                 let before = self.head_or_start(shard, head());
                 let mut head = self.add_records(shard, before, &changes, &mut added);
-                head.cursor = self.add_span(before, head.last, &changes, notes, &mut added);
+                head.cursor =
+                    self.add_replication_span(before, head.last, &changes, notes, &mut added);
                 added.set(change_stream_head_key(shard), head.encode());
             }
             None => {
@@ -105,25 +106,29 @@ impl ChangeStream {
     ///
     /// # Errors
     /// Fails if the stream's head cannot be read.
-    pub fn bracketing_batches(&self, shard: ShardId) -> aryavarth::Result<[WriteBatch; 2]> {
+    pub fn unbatched_change_markers(&self, shard: ShardId) -> aryavarth::Result<[WriteBatch; 2]> {
         let head = self.head_or_start(shard, self.head(shard)?);
         Ok([ChangeStreamHead { is_in_doubt: true, ..head }, head].map(|head| {
             let mut batch = WriteBatch::new();
             batch.in_keyspace(CHANGES.number).set(change_stream_head_key(shard), head.encode());
-            batch.set_claim(aryavarth::SpaceClaim::Update);
+            batch.set_space_claim(aryavarth::SpaceClaim::Update);
             batch
         }))
     }
 
     /// Describes the writes of a batch as commands. Returns `None` if a write cannot be described
     /// or the descriptions do not fit into the batch.
-    fn changes<'n>(&self, batch: &WriteBatch, notes: &'n [BatchNote]) -> Option<BatchChanges<'n>> {
+    fn changes<'n>(
+        &self,
+        batch: &WriteBatch,
+        notes: &'n [BatchAnnotation],
+    ) -> Option<BatchChanges<'n>> {
         let mut changes = Vec::new();
         let mut of_functions = Vec::new();
         for (keyspace, commands) in translate::batch_to_commands(&self.store, batch, notes)? {
             match keyspace {
                 Some(keyspace) => {
-                    changes.push((self.databases.database_of_keyspace(keyspace)?, commands))
+                    changes.push((self.databases.database_for_keyspace(keyspace)?, commands))
                 }
                 None => of_functions.extend_from_slice(&commands.packed),
             }
@@ -161,10 +166,10 @@ impl ChangeStream {
         batch: &mut WriteBatch,
     ) -> ChangeStreamHead {
         let BatchChanges { of_keys: changes, is_of_load, .. } = changes;
-        let now = self.store.clock().free_running_time();
+        let now = self.store.clock().unclamped_now();
         let expires_at = Some(self.retention_deadline(now));
         let time = self.store.clock().to_wall_time(now).0;
-        let mut last = Position { time, number: 0 }.max(head.last);
+        let mut last = ChangeStreamPosition { time, number: 0 }.max(head.last);
         let batch_end = last.number + changes.iter().map(|(_, it)| it.count as u64).sum::<u64>();
         let mut commands = Vec::new();
         let mut selected = None;
@@ -173,7 +178,7 @@ impl ChangeStream {
             if selected.replace(*database) != Some(*database) {
                 let select = cmd("SELECT").number_arg(database.0.into());
                 if *is_of_load { select.arg(record::LOADING_MARKER) } else { select }
-                    .pack_into(&mut commands);
+                    .encode_into(&mut commands);
             }
             commands.extend_from_slice(&change.packed);
             last.number += change.count as u64;
@@ -186,7 +191,10 @@ impl ChangeStream {
                 ChangeRecord { previous, first, last, batch_end, offset, commands: &commands };
             let value = &record.encode();
             let tag = ValueTag::PLAIN;
-            batch.push(&record::key(shard, last), Effect::Set { value, tag, expires_at });
+            batch.push(
+                &record::change_record_key(shard, last),
+                WriteEffect::Set { value, tag, expires_at },
+            );
             head = ChangeStreamHead { last, offset: record.end_offset(), ..head };
             (selected, first) = (None, last.number + 1);
             commands.clear();
@@ -202,17 +210,18 @@ impl ChangeStream {
     /// that starts after all existing records.
     fn head_or_start(&self, shard: ShardId, head: Option<ChangeStreamHead>) -> ChangeStreamHead {
         head.filter(|head| !head.is_in_doubt).unwrap_or_else(|| {
-            let entry = self.keyspace.last_in(record::keys_after(shard, Position::ZERO));
+            let entry =
+                self.keyspace.last_in(record::key_range_after(shard, ChangeStreamPosition::ZERO));
             let record = entry.as_ref().ok().and_then(Option::as_ref);
             let record = record.and_then(|it| ChangeRecord::decode(&it.key, &it.value));
             let (time, offset) = record.map_or((0, 0), |it| (it.last.time, it.end_offset()));
             let time = head.map_or(time, |head| head.last.time.max(time));
-            let now = self.store.clock().to_wall_time(self.store.clock().free_running_time());
+            let now = self.store.clock().to_wall_time(self.store.clock().unclamped_now());
             // The sequence number distinguishes this stream from an earlier one that started at the
             // same timestamp.
             let number = self.store.last_change().0 + 1;
             ChangeStreamHead {
-                last: Position { time: now.0.max(time + 1), number },
+                last: ChangeStreamPosition { time: now.0.max(time + 1), number },
                 offset,
                 is_in_doubt: false,
                 cursor: None,
@@ -224,18 +233,18 @@ impl ChangeStream {
 /// Returns whether a batch begins with the placeholder written by
 /// [`QueueState::stage_change_stream_head`](aryavarth_write_path::QueueState::stage_change_stream_head).
 fn asks_for_head(batch: &WriteBatch, shard: ShardId) -> bool {
-    leading_head(batch, shard) == Some(Effect::Remove)
+    leading_head(batch, shard) == Some(WriteEffect::Remove)
 }
 
 /// Returns the write that restores the stream's head, if `batch` is the second of the
-/// [bracketing batches](ChangeStream::bracketing_batches).
-fn restored_head(batch: &WriteBatch, shard: ShardId) -> Option<Effect<'_>> {
-    leading_head(batch, shard).filter(|effect| *effect != Effect::Remove)
+/// [bracketing batches](ChangeStream::unbatched_change_markers).
+fn restored_head(batch: &WriteBatch, shard: ShardId) -> Option<WriteEffect<'_>> {
+    leading_head(batch, shard).filter(|effect| *effect != WriteEffect::Remove)
 }
 
 /// Returns the first operation of `batch` if it modifies the record that marks the end of the
 /// change stream.
-fn leading_head(batch: &WriteBatch, shard: ShardId) -> Option<Effect<'_>> {
+fn leading_head(batch: &WriteBatch, shard: ShardId) -> Option<WriteEffect<'_>> {
     let first = batch.operations().next();
     first
         .filter(|it| it.keyspace == CHANGES.number && it.key == change_stream_head_key(shard))

@@ -7,7 +7,7 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
-use aryavarth::{Effect, Keyspace, KvStore, UnixMillis, ValueTag};
+use aryavarth::{Keyspace, KvStore, UnixMillis, ValueTag, WriteEffect};
 use aryavarth_resp::{Command, cmd};
 use aryavarth_types::catalog;
 use aryavarth_types::hash::{Fields, LATEST_DEADLINE};
@@ -50,12 +50,12 @@ pub fn to_unix_millis(store: &KvStore, deadline: UnixMillis) -> u64 {
 pub fn overwrite_commands(
     store: &KvStore,
     key: &[u8],
-    effect: Effect<'_>,
+    effect: WriteEffect<'_>,
 ) -> Option<EncodedCommands> {
     let now = store.now();
     let mut commands =
         EncodedCommands::from_command(&without_field_deadlines(store, key, effect, now)?);
-    if let Effect::Set { value, tag, .. } = effect
+    if let WriteEffect::Set { value, tag, .. } = effect
         && tag == ValueType::Hash.tag()
     {
         let fields = Fields::from_packed(value, now).map(|field| (field.name, field.deadline));
@@ -66,9 +66,9 @@ pub fn overwrite_commands(
 
 /// Returns the number of bytes that the commands from [`overwrite_commands`] spend on repeating the
 /// key.
-pub(crate) fn repeated_key_bytes(store: &KvStore, key: &[u8], effect: Effect<'_>) -> usize {
+pub(crate) fn repeated_key_overhead(store: &KvStore, key: &[u8], effect: WriteEffect<'_>) -> usize {
     match effect {
-        Effect::Set { value, tag, .. } if tag == ValueType::Hash.tag() => {
+        WriteEffect::Set { value, tag, .. } if tag == ValueType::Hash.tag() => {
             let deadlines =
                 Fields::from_packed(value, store.now()).filter_map(|field| field.deadline);
             deadlines.collect::<BTreeSet<_>>().len() * key.len()
@@ -129,10 +129,12 @@ pub fn remove_field_deadlines(commands: &mut Cow<'_, EncodedCommands>) {
 fn without_field_deadlines(
     store: &KvStore,
     key: &[u8],
-    effect: Effect<'_>,
+    effect: WriteEffect<'_>,
     now: UnixMillis,
 ) -> Option<Command> {
-    let Effect::Set { value, tag, expires_at } = effect else { return Some(cmd("DEL").arg(key)) };
+    let WriteEffect::Set { value, tag, expires_at } = effect else {
+        return Some(cmd("DEL").arg(key));
+    };
     let deadline = types::key_deadline(tag, value, expires_at).map(|at| to_unix_millis(store, at));
     if tag == ValueTag::PLAIN {
         let set = cmd("SET").arg(key).arg(value);
@@ -165,8 +167,11 @@ pub fn with_latest_record<R>(
     now: UnixMillis,
     mut take: impl FnMut(ValueTag, &[u8]) -> R,
 ) -> aryavarth::Result<Option<R>> {
-    match state.find_uncommitted(keyspace.number(), key).map(|uncommitted| uncommitted.effect) {
-        Some(Effect::Set { value, tag, expires_at }) if expires_at.is_none_or(|at| at > now) => {
+    match state.find_uncommitted_write(keyspace.number(), key).map(|uncommitted| uncommitted.effect)
+    {
+        Some(WriteEffect::Set { value, tag, expires_at })
+            if expires_at.is_none_or(|at| at > now) =>
+        {
             Ok(Some(take(tag, value)))
         }
         Some(_) => Ok(None),

@@ -23,17 +23,17 @@ use std::io::{self, Write};
 use std::ops::{Bound, Range};
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use aryavarth::{Effect, ValueTag, WriteBatch};
+use aryavarth::{ValueTag, WriteBatch, WriteEffect};
 use aryavarth_topology::reserved::change_stream_head_key;
 use aryavarth_topology::{CHANGES, ShardId};
-use aryavarth_write_path::{BatchNote, ReplicaSignal};
+use aryavarth_write_path::{BatchAnnotation, ReplicaSignal};
 
 use super::backlog::Backlog;
-use super::record::{self, ChangeRecord, ChangeStreamHead, ReplicationId, span_key};
+use super::record::{self, ChangeRecord, ChangeStreamHead, ReplicationId, replication_span_key};
 pub use super::record::{ReplicationCursor, ReplicationSpan};
 use super::recorder::BatchChanges;
 use super::translate::{EXEC, MULTI};
-use super::{ChangeStream, Position, records};
+use super::{ChangeStream, ChangeStreamPosition, records};
 
 /// The shard whose changes are replicated. Only single-shard servers can have Redis replicas.
 const SHARD: ShardId = ShardId(1);
@@ -75,23 +75,23 @@ impl ChangeStream {
     /// Records a batch's section of the replication stream by appending it to `added`, and returns
     /// the new replication cursor. `added` already holds the batch's change records up to position
     /// `last`.
-    pub(super) fn add_span(
+    pub(super) fn add_replication_span(
         &self,
         before: ChangeStreamHead,
-        last: Position,
+        last: ChangeStreamPosition,
         changes: &BatchChanges<'_>,
-        notes: &[BatchNote],
+        notes: &[BatchAnnotation],
         added: &mut WriteBatch,
     ) -> Option<ReplicationCursor> {
         let (signal, own) = match notes.last() {
-            Some(BatchNote::Signal { kind, commands }) => (Some(*kind), commands),
+            Some(BatchAnnotation::Signal { kind, commands }) => (Some(*kind), commands),
             _ if before.cursor.is_none() || changes.is_empty() => return before.cursor,
             _ => (None, &changes.of_functions),
         };
         if changes.are_inexact || own.len() > MAX_INLINE_BYTES {
             return None;
         }
-        let now = self.store.clock().free_running_time();
+        let now = self.store.clock().unclamped_now();
         let kept_until = self.retention_deadline(now);
         let (id, start, deadline) = match (before.cursor.filter(|it| now < it.deadline), signal) {
             (Some(it), None) => (self.writer.own_or_next(it.id), it.offset, it.deadline),
@@ -117,8 +117,8 @@ impl ChangeStream {
         let tag = ValueTag::PLAIN;
         let offset = span.offsets.end;
         added.push(
-            &span_key(SHARD, offset),
-            Effect::Set { value, tag, expires_at: Some(kept_until) },
+            &replication_span_key(SHARD, offset),
+            WriteEffect::Set { value, tag, expires_at: Some(kept_until) },
         );
         Some(ReplicationCursor { id, offset, deadline })
     }
@@ -133,7 +133,7 @@ impl ChangeStream {
     ///
     /// # Errors
     /// Fails if the stream's head cannot be read.
-    pub fn cursor(&self) -> aryavarth::Result<Option<ReplicationCursor>> {
+    pub fn replication_cursor(&self) -> aryavarth::Result<Option<ReplicationCursor>> {
         Ok(self.head(SHARD)?.filter(|head| !head.is_in_doubt).and_then(|head| head.cursor))
     }
 
@@ -198,7 +198,7 @@ impl ChangeStream {
         write(span.own)?;
         write(open)?;
         while position != span.last {
-            let entry = self.keyspace.first_in(record::keys_after(SHARD, position));
+            let entry = self.keyspace.first_in(record::key_range_after(SHARD, position));
             let entry = entry.map_err(io::Error::other)?.ok_or_else(missing)?;
             let record = ChangeRecord::decode(&entry.key, &entry.value);
             let record = record.filter(|it| it.previous == position).ok_or_else(missing)?;
@@ -213,7 +213,7 @@ impl ChangeStream {
 impl<'s> ReplicationSpan<'s> {
     /// Returns the replication span stored in `batch`, if there is one.
     pub fn from_batch(batch: &'s WriteBatch) -> Option<ReplicationSpan<'s>> {
-        let prefix = record::key(SHARD, record::END);
+        let prefix = record::change_record_key(SHARD, record::END);
         let (key, value) = written(batch).find(|(key, _)| key.starts_with(&prefix))?;
         ReplicationSpan::decode(key, value)
     }
@@ -225,7 +225,7 @@ impl<'s> ReplicationSpan<'s> {
 
     fn parts<'p>(&'p self, batch: &'p WriteBatch) -> impl Iterator<Item = &'p [u8]> {
         let head = change_stream_head_key(SHARD);
-        let end = record::key(SHARD, record::END);
+        let end = record::change_record_key(SHARD, record::END);
         let records = written(batch).filter(move |(key, _)| head[..] < **key && **key < end[..]);
         let commands =
             records.filter_map(|(key, value)| Some(ChangeRecord::decode(key, value)?.commands));
@@ -241,13 +241,16 @@ impl<'s> ReplicationSpan<'s> {
 /// Returns the keys and values that a batch writes to the change stream's keyspace.
 fn written(batch: &WriteBatch) -> impl Iterator<Item = (&[u8], &[u8])> {
     batch.operations().filter_map(|it| match it.effect {
-        Effect::Set { value, .. } if it.keyspace == CHANGES.number => Some((it.key, value)),
+        WriteEffect::Set { value, .. } if it.keyspace == CHANGES.number => Some((it.key, value)),
         _ => None,
     })
 }
 
 fn spans_ending_in(first: u64, last: u64) -> (Bound<Vec<u8>>, Bound<Vec<u8>>) {
-    (Bound::Included(span_key(SHARD, first)), Bound::Included(span_key(SHARD, last)))
+    (
+        Bound::Included(replication_span_key(SHARD, first)),
+        Bound::Included(replication_span_key(SHARD, last)),
+    )
 }
 
 fn missing() -> io::Error {

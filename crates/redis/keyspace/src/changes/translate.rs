@@ -12,12 +12,12 @@
 
 use std::borrow::Cow;
 
-use aryavarth::{Effect, KeyspaceNumber, KvStore, Operation, WriteBatch};
+use aryavarth::{KeyspaceNumber, KvStore, Operation, WriteBatch, WriteEffect};
 use aryavarth_resp::cmd;
 use aryavarth_topology::reserved::{FUNCTIONS, is_reserved};
 use aryavarth_topology::{ELEMENTS, is_staged};
 use aryavarth_types::catalog;
-use aryavarth_write_path::{BatchNote, EncodedCommands};
+use aryavarth_write_path::{BatchAnnotation, EncodedCommands};
 
 use super::backlog::Backlog;
 use super::records;
@@ -33,7 +33,7 @@ type Change<'n> = (Option<KeyspaceNumber>, Cow<'n, EncodedCommands>);
 pub fn batch_to_commands<'n>(
     store: &KvStore,
     batch: &WriteBatch,
-    notes: &'n [BatchNote],
+    notes: &'n [BatchAnnotation],
 ) -> Option<Vec<Change<'n>>> {
     let mut changes = Vec::new();
     let mut next = 0;
@@ -43,20 +43,22 @@ pub fn batch_to_commands<'n>(
     };
     for note in notes {
         match note {
-            BatchNote::Described { keyspace, commands, operations } => {
+            BatchAnnotation::Described { keyspace, commands, operations } => {
                 add_records(&mut changes, next..*operations)?;
                 next = next.max(*operations);
                 changes.push((Some(*keyspace), Cow::Borrowed(commands)));
             }
-            BatchNote::Covered { operation } => {
+            BatchAnnotation::Covered { operation } => {
                 add_records(&mut changes, next..*operation)?;
                 next = operation + 1;
             }
-            BatchNote::Changed { keyspace, .. } if is_staged(*keyspace) => {}
-            BatchNote::Changed { .. } => uncovered_collections += 1,
-            BatchNote::CoveredElements => uncovered_collections -= 1,
-            BatchNote::Undescribed => return None,
-            BatchNote::Event { .. } | BatchNote::Author { .. } | BatchNote::Signal { .. } => {}
+            BatchAnnotation::Changed { keyspace, .. } if is_staged(*keyspace) => {}
+            BatchAnnotation::Changed { .. } => uncovered_collections += 1,
+            BatchAnnotation::CoveredElements => uncovered_collections -= 1,
+            BatchAnnotation::Undescribed => return None,
+            BatchAnnotation::Event { .. }
+            | BatchAnnotation::Author { .. }
+            | BatchAnnotation::Signal { .. } => {}
         }
     }
     add_records(&mut changes, next..batch.len())?;
@@ -70,15 +72,15 @@ fn add_record(
     Operation { keyspace, key, effect }: Operation<'_>,
 ) -> Option<()> {
     // Skip records that clients cannot see directly. Changes to collection elements are reported
-    // through the collection's key or a `BatchNote::Changed`, and staged keys are reported when
+    // through the collection's key or a `BatchAnnotation::Changed`, and staged keys are reported when
     // they are moved into their database.
     if keyspace == ELEMENTS.number || is_staged(keyspace) {
         return Some(());
     }
     if key == FUNCTIONS {
         let entries = match effect {
-            Effect::Set { value, .. } => catalog::decode(value).ok()?,
-            Effect::Remove => Vec::new(),
+            WriteEffect::Set { value, .. } => catalog::decode(value).ok()?,
+            WriteEffect::Remove => Vec::new(),
         };
         changes.push((
             None,
@@ -108,8 +110,8 @@ pub fn append_to_backlog(
     let are_several = of_keys().map(|(_, commands)| commands.count).sum::<usize>() > 1;
     for (number, (keyspace, commands)) in of_keys().enumerate() {
         if let Some(keyspace) = keyspace.filter(|keyspace| Some(*keyspace) != *selected) {
-            let database = databases.database_of_keyspace(keyspace)?;
-            backlog.append(&cmd("SELECT").number_arg(database.0.into()).packed());
+            let database = databases.database_for_keyspace(keyspace)?;
+            backlog.append(&cmd("SELECT").number_arg(database.0.into()).to_resp_bytes());
             *selected = Some(keyspace);
         }
         if are_several && number == 0 {

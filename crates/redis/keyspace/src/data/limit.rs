@@ -8,17 +8,17 @@ use aryavarth_settings::{Bytes, EvictionPolicy};
 
 use super::Data;
 use crate::caller::RequestOrigin;
-use crate::error::{CommandError, FILES_FILL_MEMORY, INDEX_FULL, OUT_OF_MEMORY};
+use crate::error::{CommandError, IN_MEMORY_STORAGE_FULL, INDEX_FULL, OUT_OF_MEMORY};
 use crate::eviction::limit::WriteAdmission;
 use crate::eviction::machine_limits::{
     BYTES_PER_INDEX_ENTRY, INDEX_ENTRIES_PER_ELEMENT, MachineLimits,
 };
-use crate::handles::copies::COPIES;
+use crate::handles::copies::CHARGED_COPIES_PER_WRITE;
 
 impl Data {
     pub fn set_limit(&self, limit: Bytes, policy: EvictionPolicy) {
         self.eviction.apply_settings(limit, policy, &self.store);
-        self.limit.apply(self, limit, policy);
+        self.limit.set_limit_and_policy(self, limit, policy);
     }
 
     /// Updates the limits derived from the machine's available memory and disk space.
@@ -28,32 +28,32 @@ impl Data {
 
     /// Returns the size of the index in entries. Records of large collections use more memory, so
     /// each counts as several entries.
-    pub fn indexed_records(&self) -> u64 {
-        self.store.indexed_records()
+    pub fn index_entry_count(&self) -> u64 {
+        self.store.indexed_record_count()
             + (INDEX_ENTRIES_PER_ELEMENT - 1) * self.databases.elements_keyspace().len()
     }
 
     /// Returns the estimated memory usage of the index and its limit, both in bytes.
-    pub fn index_memory(&self) -> (u64, u64) {
+    pub fn index_memory_usage_and_limit(&self) -> (u64, u64) {
         (
-            self.indexed_records() * BYTES_PER_INDEX_ENTRY,
+            self.index_entry_count() * BYTES_PER_INDEX_ENTRY,
             self.limit.index_entry_limit().saturating_mul(BYTES_PER_INDEX_ENTRY),
         )
     }
 
     pub fn is_index_full(&self) -> bool {
-        self.indexed_records() > self.limit.index_entry_limit()
+        self.index_entry_count() > self.limit.index_entry_limit()
     }
 
     /// Returns whether the index is so far above its limit that even data from a load or a
     /// replication source is rejected.
-    pub fn index_overflows(&self) -> bool {
-        self.limit.index_overflows(self)
+    pub fn is_index_over_hard_limit(&self) -> bool {
+        self.limit.is_index_over_hard_limit(self)
     }
 
-    /// Returns the number of entries above which the index [overflows](Data::index_overflows).
-    pub fn index_capacity(&self) -> u64 {
-        self.limit.index_capacity()
+    /// Returns the number of entries above which the index [overflows](Data::is_index_over_hard_limit).
+    pub fn index_hard_limit(&self) -> u64 {
+        self.limit.index_hard_limit()
     }
 
     /// Returns the `OOM` error for a [rejected](WriteAdmission::Refused) write, naming the limit
@@ -62,8 +62,8 @@ impl Data {
     pub fn oom_error(&self) -> CommandError {
         if self.is_index_full() {
             INDEX_FULL
-        } else if self.limit.files_fill_memory() {
-            FILES_FILL_MEMORY
+        } else if self.limit.is_in_memory_storage_full() {
+            IN_MEMORY_STORAGE_FULL
         } else {
             OUT_OF_MEMORY
         }
@@ -72,7 +72,7 @@ impl Data {
     /// Returns whether commands that add data should wait because compaction has fallen behind.
     #[inline]
     pub fn should_throttle_writes(&self) -> bool {
-        self.store.slows_writers()
+        self.store.is_throttling_writes()
     }
 
     /// When the store's files are kept in memory, asks the store to free enough for a write of
@@ -80,18 +80,19 @@ impl Data {
     /// now.
     #[cold]
     pub fn request_memory_for_write(&self, bytes: usize) -> bool {
-        let copies = COPIES + usize::from(self.write_queues.observers().wants_descriptions());
+        let copies = CHARGED_COPIES_PER_WRITE
+            + usize::from(self.write_queues.observers().needs_replication_commands());
         self.config.hot_settings().max_client_memory().is_none()
             && self.memory.request_memory(bytes, bytes.saturating_mul(copies))
     }
 
     /// Returns a counter that increases as eviction makes progress, or `None` if no writes are
     /// waiting for eviction.
-    pub fn awaited_eviction_steps(&self) -> Option<u64> {
+    pub fn write_stall_eviction_progress(&self) -> Option<u64> {
         let steps = self.eviction.steps.get()?.load(std::sync::atomic::Ordering::Relaxed);
         // Without `maxmemory`, nothing is evicted, so delayed writes must be waiting for
         // compaction.
-        (self.write_admission() == WriteAdmission::Waiting && self.eviction.is_needed())
+        (self.write_admission() == WriteAdmission::Waiting && self.eviction.has_limit_to_enforce())
             .then_some(steps)
     }
 
@@ -117,7 +118,7 @@ impl Data {
 
     /// Returns whether the initial scan that measures the dataset is still running. Until it
     /// finishes, the reported size is too low.
-    pub fn is_initial_count_running(&self) -> bool {
+    pub fn is_initial_size_scan_running(&self) -> bool {
         self.store.is_meter_scan_running()
     }
 
@@ -153,12 +154,12 @@ impl Data {
         self.limit.time_over_limit()
     }
 
-    pub fn evicted_keys(&self) -> u64 {
+    pub fn evicted_key_count(&self) -> u64 {
         self.eviction.evicted.load(Ordering::Relaxed)
     }
 
     pub fn reset_eviction_stats(&self) {
-        self.limit.reset_exceeded_time();
+        self.limit.reset_time_over_limit();
         self.eviction.evicted.store(0, Ordering::Relaxed);
     }
 }

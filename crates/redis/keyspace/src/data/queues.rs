@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use aryavarth::WriteBatch;
 use aryavarth_write_path::{
-    BatchError, BatchId, BatchNote, BatchOutcomes, Committer, DurabilityPolicy, QueueGuard,
+    BatchAnnotation, BatchError, BatchId, BatchOutcomes, Committer, DurabilityPolicy, QueueGuard,
     QueueId, QueueIds, QueueState, SyncQueue, TouchedQueues, Waiter,
 };
 use parking_lot::MutexGuard;
@@ -27,28 +27,28 @@ impl Data {
     }
 
     #[inline]
-    pub fn queue_of(&self, key: &[u8]) -> QueueId {
-        self.write_queues.queue_of(key)
+    pub fn queue_for_key(&self, key: &[u8]) -> QueueId {
+        self.write_queues.queue_for_key(key)
     }
 
     /// Returns the write queue for the key that the closure yields, or the first queue if it yields
     /// none. The closure is not called if there is only one queue.
     #[inline]
-    pub fn queue_for_lazy_key<'k>(&self, key: impl FnOnce() -> Option<&'k [u8]>) -> QueueId {
-        self.write_queues.queue_for_lazy_key(key)
+    pub fn queue_for_optional_key<'k>(&self, key: impl FnOnce() -> Option<&'k [u8]>) -> QueueId {
+        self.write_queues.queue_for_optional_key(key)
     }
 
     /// Returns whether there are several write queues, so that a shard split may move a key between
     /// them.
     #[inline]
-    pub fn has_several_queues(&self) -> bool {
+    pub fn has_multiple_queues(&self) -> bool {
         self.write_queues.has_multiple_queues()
     }
 
     /// Returns the record of which batches in a queue have completed and which have failed.
     #[inline]
     pub fn batch_outcomes(&self, queue_id: QueueId) -> &BatchOutcomes {
-        self.write_queues.get(queue_id).outcomes()
+        self.write_queues.get(queue_id).batch_outcomes()
     }
 
     /// Returns whether a batch has either committed or failed.
@@ -66,7 +66,7 @@ impl Data {
     }
 
     /// Creates the committer of a standalone server, which calls `wake` after committing batches.
-    pub fn committer(
+    pub fn new_committer(
         &self,
         queue: Arc<SyncQueue>,
         policy: Arc<DurabilityPolicy>,
@@ -90,10 +90,10 @@ impl Data {
     }
 
     /// Returns whether a background job is holding a queue's lock for a long time. The job
-    /// [announces](Data::announce_lock_change) when it is done.
+    /// [announces](Data::notify_lock_waiters) when it is done.
     #[inline]
-    pub fn has_long_proposal(&self, queue_id: QueueId) -> bool {
-        self.write_queues.get(queue_id).has_long_proposal()
+    pub fn is_queue_held_by_background_job(&self, queue_id: QueueId) -> bool {
+        self.write_queues.get(queue_id).is_slow_proposal_running()
     }
 
     /// Returns a guard that locks one queue at a time, for visiting the queues of many keys.
@@ -103,14 +103,14 @@ impl Data {
     }
 
     /// Proposes the open batches of all queues.
-    pub fn propose_all(&self) {
+    pub fn propose_all_open_batches(&self) {
         self.write_queues.flush();
     }
 
     /// Proposes the open batches of the queues in `touched`, and empties that set.
     #[inline]
-    pub fn propose_touched(&self, touched: &TouchedQueues) {
-        self.write_queues.flush_touched(touched);
+    pub fn propose_batches_in_queues(&self, touched: &TouchedQueues) {
+        self.write_queues.flush_touched_queues(touched);
     }
 
     /// Blocks until all writes currently in the given queues have completed.
@@ -121,7 +121,7 @@ impl Data {
         let earlier = queue_ids.filter_map(|queue_id| {
             let mut state = self.lock_queue(queue_id);
             state.flush();
-            state.newest_uncommitted()
+            state.newest_uncommitted_batch()
         });
         self.await_batches(&earlier.collect::<Vec<BatchId>>())
     }
@@ -135,15 +135,15 @@ impl Data {
     pub fn commit_locked(
         &self,
         batch: WriteBatch,
-        notes: Vec<BatchNote>,
+        notes: Vec<BatchAnnotation>,
     ) -> Result<(), BatchError> {
-        let proposed = self.lock_queue(QueueId::FIRST).propose_with_notes(batch, notes);
+        let proposed = self.lock_queue(QueueId::FIRST).propose_with_annotations(batch, notes);
         self.await_commit(proposed)
     }
 
     /// Commits a batch that writes the server's internal keys on a standalone server. If a command
     /// has locked all keys, waits for it first.
-    pub fn commit_reserved(&self, batch: WriteBatch) -> Result<(), BatchError> {
+    pub fn commit_reserved_keys(&self, batch: WriteBatch) -> Result<(), BatchError> {
         let proposed = self.await_first_queue().propose(batch);
         self.await_commit(proposed)
     }
@@ -169,7 +169,7 @@ impl Data {
     /// Notifies a queue that its shard's keys have changed without going through it, for example in
     /// a shard split.
     pub fn invalidate_queue_state(&self, queue_id: QueueId) {
-        self.lock_queue(queue_id).break_chain();
+        self.lock_queue(queue_id).reset_proposal_chain();
     }
 
     /// Returns the reason why writes are being rejected, if any queue is rejecting them.
@@ -185,7 +185,7 @@ impl Data {
     /// Returns whether any command blocked on this queue should be woken because its key has
     /// expired or been written. Returns `false` if the queue is locked, so the caller must poll
     /// again later.
-    pub fn has_due_waiters(&self, queue_id: QueueId) -> bool {
+    pub fn has_waiters_to_wake(&self, queue_id: QueueId) -> bool {
         let state = self.write_queues.get(queue_id).try_lock();
         state.is_some_and(|mut state| state.waiters().mark_expired_keys(self.now()))
     }

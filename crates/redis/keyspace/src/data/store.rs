@@ -5,8 +5,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use aryavarth::{
-    BackupReport, CacheMisses, DiskSpaceStats, EntryRef, ExpiryClock, ExpiryRemoval, Result,
-    Sequence, Snapshot, Stats, UnixMillis,
+    BackupReport, CacheMisses, DiskSpaceStats, EntryRef, ExpiredKeyRemovalMode, ExpiryClock,
+    Result, Sequence, Snapshot, Stats, UnixMillis,
 };
 use aryavarth_topology::Database;
 use aryavarth_types::dump;
@@ -32,16 +32,16 @@ impl Data {
     /// Returns the current Unix time according to the clock that all nodes share.
     pub fn unix_millis(&self) -> UnixMillis {
         let clock = self.store.clock();
-        clock.to_wall_time(clock.free_running_time())
+        clock.to_wall_time(clock.unclamped_now())
     }
 
     /// Returns whether any key may have an expiration time.
-    pub fn may_expire(&self) -> bool {
+    pub fn may_have_expiring_keys(&self) -> bool {
         self.store.may_have_expiring_keys()
     }
 
     /// Sets whether expired keys are removed in the background.
-    pub fn set_expired_key_removal(&self, removal: ExpiryRemoval) {
+    pub fn set_expired_key_removal(&self, removal: ExpiredKeyRemovalMode) {
         self.store.set_expired_key_removal(removal);
     }
 
@@ -64,7 +64,7 @@ impl Data {
     }
 
     /// Returns the store's latest sequence number, which increases with each applied write.
-    pub fn last_version(&self) -> Sequence {
+    pub fn last_sequence(&self) -> Sequence {
         self.store.last_version()
     }
 
@@ -72,7 +72,7 @@ impl Data {
 
     /// Returns whether the data exceeds the available memory, so that a read may block on the disk.
     #[inline]
-    pub fn exceeds_memory(&self) -> bool {
+    pub fn is_larger_than_memory(&self) -> bool {
         self.store.exceeds_memory_budget()
     }
 
@@ -83,15 +83,18 @@ impl Data {
     }
 
     /// Loads the records that a command did not find in memory, blocking until they have been read.
-    pub fn fetch(&self, misses: CacheMisses) {
+    pub fn load_cache_misses(&self, misses: CacheMisses) {
         // Do not charge this memory to the request, because the record cache has its own budget.
-        aryavarth_base::heap::run_unmetered(|| self.store.fetch(misses));
+        aryavarth_base::heap::run_unmetered(|| self.store.fetch_missed_records(misses));
     }
 
     /// Loads the missed records of several commands using direct I/O. Any that remain must be
-    /// loaded with [`Data::fetch`].
-    pub fn fetch_with_direct_io<'m>(&self, misses: impl IntoIterator<Item = &'m mut CacheMisses>) {
-        self.store.fetch_directly(misses);
+    /// loaded with [`Data::load_cache_misses`].
+    pub fn load_cache_misses_direct_io<'m>(
+        &self,
+        misses: impl IntoIterator<Item = &'m mut CacheMisses>,
+    ) {
+        self.store.fetch_with_direct_io(misses);
     }
 
     /// Sets the combined memory budget of the record cache and the page cache, in bytes.
@@ -102,12 +105,12 @@ impl Data {
     // --- reads of committed data ---
 
     /// Returns the value of a reserved key, which the server stores for its own use.
-    pub fn reserved_value(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
+    pub fn get_reserved_key(&self, key: &[u8]) -> Result<Option<Vec<u8>>> {
         self.store.get(key)
     }
 
     /// Passes the value of a reserved key to `read` without copying it.
-    pub fn read_reserved<R>(
+    pub fn read_reserved_key<R>(
         &self,
         key: &[u8],
         mut read: impl FnMut(&[u8]) -> R,
@@ -117,13 +120,17 @@ impl Data {
 
     /// Creates the `changes` keyspace, which also holds bookkeeping records that are not part of
     /// the dataset.
-    pub fn open_bookkeeping(&self) -> Result<()> {
+    pub fn open_bookkeeping_keyspace(&self) -> Result<()> {
         ChangeStream::open_keyspace(&self.store, Duration::ZERO).map(drop)
     }
 
     /// Passes a bookkeeping record to `read`. Returns `None` if the record is missing or
     /// unreadable.
-    pub fn read_bookkeeping<R>(&self, key: &[u8], read: impl Fn(EntryRef<'_>) -> R) -> Option<R> {
+    pub fn read_bookkeeping_record<R>(
+        &self,
+        key: &[u8],
+        read: impl Fn(EntryRef<'_>) -> R,
+    ) -> Option<R> {
         self.changes.as_ref()?.keyspace().reader().read(key, read).ok()?
     }
 
@@ -150,7 +157,7 @@ impl Data {
         let before = [one, other].map(|database| self.databases.keyspace(database));
         self.databases.swap(&self.store, one, other)?;
         for queue_id in self.queue_ids() {
-            self.lock_queue(queue_id).swap_watched(before[0], before[1]);
+            self.lock_queue(queue_id).swap_watches_and_waiters(before[0], before[1]);
         }
         Ok(())
     }

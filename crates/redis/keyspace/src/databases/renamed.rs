@@ -11,7 +11,7 @@
 //! removed later like those of any deleted collection. After a crash, the process starts over at
 //! the next startup.
 
-use aryavarth::{Effect, Entry, Keyspace, KvStore, Result, WriteBatch};
+use aryavarth::{Entry, Keyspace, KvStore, Result, WriteBatch, WriteEffect};
 use aryavarth_types::elements::{CollectionId, CollectionPart, decode_owner, encode_owner};
 
 /// Number of element bytes to copy per batch.
@@ -22,7 +22,11 @@ const BATCH_BYTES: u64 = 4 << 20;
 ///
 /// # Errors
 /// Fails if the store cannot be read or written.
-pub fn copy_to_slots(store: &KvStore, elements: &Keyspace, keyspaces: &[Keyspace]) -> Result<()> {
+pub fn copy_elements_to_key_slots(
+    store: &KvStore,
+    elements: &Keyspace,
+    keyspaces: &[Keyspace],
+) -> Result<()> {
     let mut from = Vec::new();
     while let Some(Entry { key: element, value, .. }) = elements.first_in(from..)? {
         let Some(id) = CollectionId::from_element_key(&element) else {
@@ -41,7 +45,7 @@ pub fn copy_to_slots(store: &KvStore, elements: &Keyspace, keyspaces: &[Keyspace
         let root = keyspace.get_entry(key)?;
         let is_owned = |root: &Entry| CollectionId::from_record(root.tag, &root.value) == Some(id);
         if let Some(root) = root.filter(is_owned) {
-            copy(store, elements, (id, id.in_slot_of(key)), (keyspace, &root))?;
+            copy(store, elements, (id, id.with_key_slot(key)), (keyspace, &root))?;
         }
     }
     Ok(())
@@ -61,8 +65,8 @@ fn copy(
     {
         let Entry { key, value, tag, expires_at, .. } = element?;
         batch.in_keyspace(elements.number()).push(
-            &new.key_for_copied_element(&key),
-            Effect::Set { value: &value, tag, expires_at },
+            &new.rebase_element_key(&key),
+            WriteEffect::Set { value: &value, tag, expires_at },
         );
         if batch.bytes() >= BATCH_BYTES {
             store.write(&batch)?;
@@ -71,8 +75,8 @@ fn copy(
     }
     let owner = encode_owner(keyspace.number(), &root.key);
     batch.in_keyspace(elements.number()).set(new.element_key(CollectionPart::Owner, &[]), owner);
-    let value = &new.root_copied_from(&root.value);
-    let effect = Effect::Set { value, tag: root.tag, expires_at: root.expires_at };
+    let value = &new.rewrite_root_id(&root.value);
+    let effect = WriteEffect::Set { value, tag: root.tag, expires_at: root.expires_at };
     batch.in_keyspace(keyspace.number()).push(&root.key, effect);
     store.write(&batch).map(drop)
 }
@@ -89,7 +93,7 @@ mod tests {
         let store = KvStore::in_memory().unwrap();
         let number = ELEMENTS.number;
         let name = ELEMENTS.name;
-        let elements = store.numbered_keyspace(number, name, Keyspace::ordered()).unwrap();
+        let elements = store.keyspace_with_number(number, name, Keyspace::ordered()).unwrap();
         let tag = ValueType::Set.root_tag();
         let mut batch = WriteBatch::new();
         let ids = [("old", "new", 1), ("same", "same", 2)].map(|(slot, key, number)| {
@@ -99,15 +103,15 @@ mod tests {
             owned
                 .set(id.element_key(CollectionPart::Owner, &[]), owner)
                 .set(id.element_key(CollectionPart::Names, b"member"), "");
-            let root = Effect::Set { value: &id.encode_plain_root(), tag, expires_at: None };
+            let root = WriteEffect::Set { value: &id.encode_plain_root(), tag, expires_at: None };
             batch.in_keyspace(store.number()).push(key.as_bytes(), root);
             id
         });
         store.write(&batch).unwrap();
 
         for _ in 0..2 {
-            copy_to_slots(&store, &elements, &[Keyspace::clone(&store)]).unwrap();
-            let moved = ids[0].in_slot_of(b"new");
+            copy_elements_to_key_slots(&store, &elements, &[Keyspace::clone(&store)]).unwrap();
+            let moved = ids[0].with_key_slot(b"new");
             assert_eq!(store.get("new").unwrap(), Some(moved.encode_plain_root().to_vec()));
             assert_eq!(store.get("same").unwrap(), Some(ids[1].encode_plain_root().to_vec()));
             let member = moved.element_key(CollectionPart::Names, b"member");

@@ -36,8 +36,8 @@ const BATCH_BYTES: u64 = 4 << 20;
 ///
 /// # Errors
 /// Fails if the store cannot be written, or if a database that must move contains a corrupt record.
-pub fn move_to_own_keyspaces(store: &KvStore) -> Result<()> {
-    finish_moves(store)?;
+pub fn restore_keyspace_numbering(store: &KvStore) -> Result<()> {
+    finish_interrupted_moves(store)?;
     for database in (0..CLUSTERED_DATABASES).map(Database) {
         let name = database.keyspace_name();
         let Some(holder) = holder_of(store, database)?.filter(|holder| *holder != name) else {
@@ -64,7 +64,7 @@ pub fn move_to_own_keyspaces(store: &KvStore) -> Result<()> {
 ///
 /// # Errors
 /// Fails if the store cannot be read or written.
-pub fn finish_moves(store: &KvStore) -> Result<()> {
+pub fn finish_interrupted_moves(store: &KvStore) -> Result<()> {
     moving_databases(store).iter().try_for_each(|name| move_keys(store, name))
 }
 
@@ -79,14 +79,14 @@ fn is_of_database(name: &str) -> bool {
 
 /// Returns the keyspace names of the databases that have a `moving-` keyspace.
 fn moving_databases(store: &KvStore) -> Vec<String> {
-    let all = store.estimated_keyspaces();
+    let all = store.keyspaces_with_estimated_len();
     let names = all.iter().filter_map(|keyspace| keyspace.name.strip_prefix(MOVING));
     names.filter(|name| is_of_database(name)).map(str::to_owned).collect()
 }
 
 /// Returns the name of the server-owned keyspace that currently occupies the number of `database`.
 fn holder_of(store: &KvStore, database: Database) -> Result<Option<String>> {
-    for name in store.estimated_keyspaces().into_iter().map(|keyspace| keyspace.name) {
+    for name in store.keyspaces_with_estimated_len().into_iter().map(|keyspace| keyspace.name) {
         if is_of_database(name.strip_prefix(MOVING).unwrap_or(&name))
             && open(store, &name)?.number() == database.keyspace_number()
         {
@@ -149,7 +149,7 @@ mod tests {
     use std::sync::Arc;
 
     use aryavarth::disk::sim::{CrashPlan, SimDisk};
-    use aryavarth::{Effect, Maintenance, Options};
+    use aryavarth::{Maintenance, Options, WriteEffect};
     use aryavarth_topology::Slot;
     use aryavarth_topology::reserved::FUNCTIONS;
     use aryavarth_types::elements::{CollectionId, CollectionPart, encode_owner};
@@ -184,7 +184,7 @@ mod tests {
             let id = collection(origin);
             keyspace.set(format!("of {origin}"), "value").unwrap();
             let mut batch = WriteBatch::new();
-            let root = Effect::Set {
+            let root = WriteEffect::Set {
                 value: &id.encode_plain_root(),
                 tag: ValueType::Set.root_tag(),
                 expires_at: None,
@@ -229,7 +229,7 @@ mod tests {
             let disk = swapped.crashed_image(CrashPlan::KeepAll);
             let store = store_on(&disk);
             disk.crash_at(disk.calls() + call);
-            if move_to_own_keyspaces(&store).is_ok() && !disk.is_crashed() {
+            if restore_keyspace_numbering(&store).is_ok() && !disk.is_crashed() {
                 assert!(call > 20, "the move has used the disk");
                 return assert_whole(&store_on(&disk.crashed_image(CrashPlan::LoseUnsynced)));
             }

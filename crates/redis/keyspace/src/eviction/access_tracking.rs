@@ -130,9 +130,9 @@ impl AccessTracker {
                 if !self.has_present.load(Ordering::Relaxed) {
                     self.has_present.store(true, Ordering::Relaxed);
                 }
-                keyspace.change_mark(key, |_| NOW);
+                keyspace.update_key_mark(key, |_| NOW);
             }
-            AccessTrackingMode::Counts => keyspace.change_mark(key, incremented_mark),
+            AccessTrackingMode::Counts => keyspace.update_key_mark(key, incremented_mark),
         }
     }
 
@@ -142,10 +142,10 @@ impl AccessTracker {
             return;
         }
         self.kept.store(AccessTrackingMode::Nothing as u8, Ordering::Relaxed);
-        store.reset_marks();
+        store.reset_key_marks();
         let mut history = self.history.lock();
         *history = History::default();
-        let now = clock::monotonic();
+        let now = clock::monotonic_now();
         history.writes.add(now, store.last_version());
         history.next_pass = now + kept.interval();
         self.kept.store(kept as u8, Ordering::Relaxed);
@@ -153,9 +153,9 @@ impl AccessTracker {
 
     /// Ages the per-key access statistics if enough time has passed. Called several times per
     /// second.
-    pub fn age_marks(&self, store: &KvStore) {
+    pub fn decay_access_stats(&self, store: &KvStore) {
         let mut history = self.history.lock();
-        let now = clock::monotonic();
+        let now = clock::monotonic_now();
         if now < history.next_pass {
             return;
         }
@@ -177,8 +177,8 @@ impl AccessTracker {
                 decayed_marks(history.fadings)
             }
         };
-        store.remap_marks(&new);
-        let took = clock::monotonic().saturating_sub(now);
+        store.remap_key_marks(&new);
+        let took = clock::monotonic_now().saturating_sub(now);
         history.next_pass = now + self.tracking_mode().interval().max(took * PASS_SHARE);
     }
 
@@ -191,7 +191,7 @@ impl AccessTracker {
             return Duration::ZERO;
         }
         let history = self.history.lock();
-        let now = clock::monotonic();
+        let now = clock::monotonic_now();
         let since = |at: Duration| now.saturating_sub(at);
         let write = history.writes.points().iter().find(|point| point.value >= version);
         let since_write = write.map_or(Duration::ZERO, |point| since(point.at));

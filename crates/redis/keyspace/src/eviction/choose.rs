@@ -21,7 +21,7 @@ use aryavarth_topology::reserved::is_reserved;
 use aryavarth_types::elements::CollectionId;
 use aryavarth_types::types::{self, ValueType, is_root};
 
-use super::rank::{EvictionRank, Ranking};
+use super::rank::{EvictionRank, EvictionRanker};
 use crate::scope::KeyScope;
 
 /// Maximum number of records to read per step of the victim search.
@@ -36,12 +36,12 @@ const LIFETIME: u32 = 4;
 
 /// A candidate for eviction. Candidates are ordered by rank.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Victim {
+pub struct EvictionCandidate {
     rank: EvictionRank,
     pub keyspace: KeyspaceNumber,
     pub key: Box<[u8]>,
     pub version: Sequence,
-    /// The key's [usage](Ranking::access_score) at the time it was selected.
+    /// The key's [usage](EvictionRanker::access_score) at the time it was selected.
     pub usage: u64,
 }
 
@@ -51,13 +51,13 @@ pub enum VictimScanStep {
     Within,
     /// The search reached the end of the log, and will restart at the oldest record.
     AtEnd {
-        met: EncounteredKeys,
+        met: EvictableKeyKinds,
     },
 }
 
 /// The kinds of evictable keys that a pass over the log has encountered.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct EncounteredKeys {
+pub struct EvictableKeyKinds {
     /// Whether the pass found keys that this node can evict.
     pub own: bool,
     /// Whether the pass found keys in shards that another node leads.
@@ -67,7 +67,7 @@ pub struct EncounteredKeys {
 /// An incremental scan of the log that searches for keys to evict.
 #[derive(Default)]
 pub struct VictimScan {
-    victims: VecDeque<Victim>,
+    victims: VecDeque<EvictionCandidate>,
     /// The monotonic time at which the queued victims become stale.
     outdated_at: Duration,
     /// Total time spent on the previous pass over the log.
@@ -82,16 +82,16 @@ pub struct VictimScan {
 #[derive(Default)]
 struct Round {
     position: LogPosition,
-    met: EncounteredKeys,
+    met: EvictableKeyKinds,
     keys: usize,
-    lowest: BinaryHeap<Victim>,
+    lowest: BinaryHeap<EvictionCandidate>,
     /// A uniform reservoir sample of the ranks seen in this pass.
     sample: Vec<EvictionRank>,
     time: Duration,
 }
 
 impl Round {
-    fn consider(&mut self, rank: EvictionRank, victim: impl FnOnce() -> Victim) {
+    fn consider(&mut self, rank: EvictionRank, victim: impl FnOnce() -> EvictionCandidate) {
         self.keys += 1;
         if self.sample.len() < MAX_CANDIDATES {
             self.sample.push(rank);
@@ -110,7 +110,7 @@ impl Round {
     ///
     /// The number of keys doubles for each preceding scan that evicted nothing, because the
     /// lowest-ranked keys may be constantly locked or rewritten.
-    fn end(mut self, barren_rounds: u32) -> (Option<EvictionRank>, Vec<Victim>) {
+    fn end(mut self, barren_rounds: u32) -> (Option<EvictionRank>, Vec<EvictionCandidate>) {
         let wanted = self.keys.div_ceil(SHARE);
         let bound = (wanted > MAX_CANDIDATES)
             .then(|| *self.sample.select_nth_unstable(MAX_CANDIDATES / SHARE).1);
@@ -122,7 +122,7 @@ impl Round {
 
 impl VictimScan {
     /// Removes and returns the next queued victim.
-    pub fn next_victim(&mut self) -> Option<Victim> {
+    pub fn next_victim(&mut self) -> Option<EvictionCandidate> {
         self.victims.pop_front()
     }
 
@@ -131,16 +131,16 @@ impl VictimScan {
     }
 
     /// Returns victims that cannot be evicted right now to the front of the queue.
-    pub fn requeue_victims(&mut self, victims: impl DoubleEndedIterator<Item = Victim>) {
+    pub fn requeue_victims(&mut self, victims: impl DoubleEndedIterator<Item = EvictionCandidate>) {
         victims.rev().for_each(|victim| self.victims.push_front(victim));
     }
 
-    pub fn is_between_rounds(&self) -> bool {
+    pub fn is_between_passes(&self) -> bool {
         self.round.position == LogPosition::default()
     }
 
     pub fn drop_outdated_victims(&mut self) {
-        if clock::monotonic() > self.outdated_at {
+        if clock::monotonic_now() > self.outdated_at {
             self.victims.clear();
         }
     }
@@ -153,17 +153,21 @@ impl VictimScan {
     pub fn step(
         &mut self,
         data: &Data,
-        ranking: &Ranking,
+        ranking: &EvictionRanker,
         barren_rounds: u32,
     ) -> aryavarth::Result<VictimScanStep> {
-        let visited = if ranking.is_volatile() { WalkFilter::Expiring } else { WalkFilter::All };
-        let began = clock::monotonic();
-        let led = KeyScope::led_shards(data);
+        let visited = if ranking.evicts_only_volatile_keys() {
+            WalkFilter::Expiring
+        } else {
+            WalkFilter::All
+        };
+        let began = clock::monotonic_now();
+        let led = KeyScope::leader_shards(data);
         let walked = self.round.position.walk(&data.store, visited, RECORDS, |record| {
             self.visit(data, ranking, &led, &record);
             ControlFlow::Continue(())
         })?;
-        let now = clock::monotonic();
+        let now = clock::monotonic_now();
         self.round.time += now.saturating_sub(began);
         let step = match walked {
             WalkStep::At(position) => {
@@ -184,9 +188,15 @@ impl VictimScan {
         Ok(step)
     }
 
-    fn visit(&mut self, data: &Data, ranking: &Ranking, led: &KeyScope, record: &CurrentRecord) {
+    fn visit(
+        &mut self,
+        data: &Data,
+        ranking: &EvictionRanker,
+        led: &KeyScope,
+        record: &CurrentRecord,
+    ) {
         let CurrentRecord { keyspace, key, version, mark, .. } = *record;
-        if is_reserved(key) || data.databases.database_of_keyspace(keyspace).is_none() {
+        if is_reserved(key) || data.databases.database_for_keyspace(keyspace).is_none() {
             return;
         }
         // Only the shard's leader has access statistics for the key.
@@ -196,7 +206,7 @@ impl VictimScan {
         }
         let Some(rank) = rank(data, ranking, record) else { return };
         self.round.met.own = true;
-        let victim = || Victim {
+        let victim = || EvictionCandidate {
             rank,
             keyspace,
             key: key.into(),
@@ -213,14 +223,16 @@ impl VictimScan {
 
 /// Returns the eviction rank of a key, or `None` if the policy does not cover it or it no longer
 /// exists.
-fn rank(data: &Data, ranking: &Ranking, record: &CurrentRecord) -> Option<EvictionRank> {
+fn rank(data: &Data, ranking: &EvictionRanker, record: &CurrentRecord) -> Option<EvictionRank> {
     let mut written = record.version;
     let mut deadline = record.expires_at;
     // A hash's record also has a deadline when all its fields expire, so read the deadline of the
     // key itself.
-    if is_root(record.tag) || (ranking.is_volatile() && record.tag == ValueType::Hash.tag()) {
+    if is_root(record.tag)
+        || (ranking.evicts_only_volatile_keys() && record.tag == ValueType::Hash.tag())
+    {
         let keyspace =
-            data.databases.keyspace(data.databases.database_of_keyspace(record.keyspace)?);
+            data.databases.keyspace(data.databases.database_for_keyspace(record.keyspace)?);
         let read = keyspace.reader().read(record.key, |entry| {
             let deadline = types::key_deadline(entry.tag, entry.value, entry.expires_at);
             (deadline, CollectionId::from_record(entry.tag, entry.value))
@@ -233,7 +245,7 @@ fn rank(data: &Data, ranking: &Ranking, record: &CurrentRecord) -> Option<Evicti
             written = written.max(collection.version);
         }
     }
-    (deadline.is_some() || !ranking.is_volatile())
+    (deadline.is_some() || !ranking.evicts_only_volatile_keys())
         .then(|| ranking.rank(record.mark, written, deadline))
 }
 
@@ -247,7 +259,7 @@ mod tests {
         for rank in (0..keys).rev().map(|number| [number, 0, 0]) {
             let keyspace = KeyspaceNumber::DEFAULT;
             let version = Sequence(1);
-            round.consider(rank, || Victim {
+            round.consider(rank, || EvictionCandidate {
                 rank,
                 keyspace,
                 key: Box::new([]),
@@ -260,7 +272,9 @@ mod tests {
 
     #[test]
     fn a_round_yields_the_lowest_ranks_wherever_they_are() {
-        let ranks = |victims: Vec<Victim>| victims.iter().map(|it| it.rank[0]).collect::<Vec<_>>();
+        let ranks = |victims: Vec<EvictionCandidate>| {
+            victims.iter().map(|it| it.rank[0]).collect::<Vec<_>>()
+        };
         let (bound, victims) = round(24).end(0);
         assert_eq!((bound, ranks(victims)), (None, vec![0, 1, 2]));
         assert_eq!(ranks(round(3).end(1).1), [0, 1]);

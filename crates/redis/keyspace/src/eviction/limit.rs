@@ -30,7 +30,7 @@ use parking_lot::Mutex;
 use crate::Data;
 use crate::eviction::amount::DataAmount;
 use crate::eviction::machine_limits::MachineLimits;
-use crate::eviction::size::DataSize;
+use crate::eviction::size::DataSizeTracker;
 use crate::eviction::volume::{self, DiskSpaceShortage};
 
 /// Commands that add data wait while the dataset exceeds its limit by more than `1 / MARGIN` of
@@ -57,7 +57,7 @@ pub enum WriteAdmission {
 /// Compares the dataset with its size limits, and decides whether writes are admitted.
 #[derive(Debug)]
 pub struct DataLimit {
-    pub size: Arc<DataSize>,
+    pub size: Arc<DataSizeTracker>,
     /// The current limits. The lock is held throughout a check, so that a check using older
     /// settings cannot overwrite a newer result.
     limit: Mutex<Limit>,
@@ -70,7 +70,7 @@ pub struct DataLimit {
     /// available for the store's in-memory files.
     files_fill_memory: AtomicBool,
     /// The most recent search that found nothing to evict, if it still applies.
-    searched: Mutex<Option<FruitlessSearch>>,
+    searched: Mutex<Option<FailedEvictionSearch>>,
     /// The monotonic time at which the dataset went over its limit, in microseconds. The value is
     /// offset by 1, so that zero can mean that the dataset is within the limit.
     exceeded_since: AtomicU64,
@@ -104,7 +104,7 @@ impl Limit {
 
 /// A search of all keys that found nothing to evict.
 #[derive(Clone, Copy, Debug)]
-pub struct FruitlessSearch {
+pub struct FailedEvictionSearch {
     /// The monotonic time at which the search began.
     pub began: Duration,
     /// The sequence number of the last write before the search began.
@@ -112,7 +112,12 @@ pub struct FruitlessSearch {
 }
 
 impl DataLimit {
-    pub fn new(limit: Bytes, policy: EvictionPolicy, store: &KvStore, size: DataSize) -> DataLimit {
+    pub fn new(
+        limit: Bytes,
+        policy: EvictionPolicy,
+        store: &KvStore,
+        size: DataSizeTracker,
+    ) -> DataLimit {
         let data_limit = DataLimit {
             size: Arc::new(size),
             limit: Mutex::new(Limit {
@@ -140,10 +145,10 @@ impl DataLimit {
         let mut limit = self.limit.lock();
         if (limit.bytes > 0) != (bytes.0 > 0) {
             store.set_meter((bytes.0 > 0).then(|| Arc::clone(&self.size) as Arc<dyn RecordMeter>));
-            limit.since = clock::monotonic();
+            limit.since = clock::monotonic_now();
         }
         (limit.bytes, limit.policy) = (bytes.0, policy);
-        store.set_space_saving(limit.saves_space());
+        store.set_aggressive_compaction(limit.saves_space());
         *self.searched.lock() = None;
     }
 
@@ -174,7 +179,7 @@ impl DataLimit {
     }
 
     /// Starts rejecting commands that add data, because `search` found nothing to evict.
-    pub(crate) fn record_fruitless_search(&self, data: &Data, search: FruitlessSearch) {
+    pub(crate) fn record_failed_eviction_search(&self, data: &Data, search: FailedEvictionSearch) {
         *self.searched.lock() = Some(search);
         self.check_limits(data);
         data.host.wake_workers();
@@ -182,11 +187,11 @@ impl DataLimit {
 
     /// Clears the record of a fruitless search once keys have been evicted, so that writes are no
     /// longer rejected.
-    pub(crate) fn clear_fruitless_search(&self) {
+    pub(crate) fn clear_failed_eviction_search(&self) {
         *self.searched.lock() = None;
     }
 
-    pub(crate) fn last_search(&self) -> Option<FruitlessSearch> {
+    pub(crate) fn last_failed_eviction_search(&self) -> Option<FailedEvictionSearch> {
         *self.searched.lock()
     }
 
@@ -207,7 +212,7 @@ impl DataLimit {
     /// within the limit now), and the total time it has spent over the limit.
     pub fn time_over_limit(&self) -> (Duration, Duration) {
         let since = self.exceeded_since.load(Ordering::Relaxed);
-        let now = clock::monotonic().as_micros() as u64 + 1;
+        let now = clock::monotonic_now().as_micros() as u64 + 1;
         let current = if since > 0 { now.saturating_sub(since) } else { 0 };
         let total = current + self.exceeded_before.load(Ordering::Relaxed);
         (Duration::from_micros(current), Duration::from_micros(total))
@@ -215,12 +220,12 @@ impl DataLimit {
 
     /// Resets the total time spent over the limit. If the dataset is over the limit now, the time
     /// since it went over still counts.
-    pub fn reset_exceeded_time(&self) {
+    pub fn reset_time_over_limit(&self) {
         self.exceeded_before.store(0, Ordering::Relaxed);
     }
 
     /// Applies a new limit and policy, and immediately checks the dataset against them.
-    pub fn apply(&self, data: &Data, limit: Bytes, policy: EvictionPolicy) {
+    pub fn set_limit_and_policy(&self, data: &Data, limit: Bytes, policy: EvictionPolicy) {
         self.set(limit, policy, &data.store);
         self.check_limits(data);
     }
@@ -229,7 +234,7 @@ impl DataLimit {
     pub fn set_machine_limits(&self, data: &Data, room: MachineLimits) {
         let mut limit = self.limit.lock();
         if std::mem::replace(&mut limit.room, room).is_in_memory() != room.is_in_memory() {
-            data.store.set_space_saving(limit.saves_space());
+            data.store.set_aggressive_compaction(limit.saves_space());
         }
         drop(limit);
         self.index_room.store(room.records.unwrap_or(u64::MAX), Ordering::Relaxed);
@@ -242,18 +247,18 @@ impl DataLimit {
     }
 
     /// Returns whether the index is so far above its limit that no writer may add to it.
-    pub fn index_overflows(&self, data: &Data) -> bool {
-        data.indexed_records() > self.index_capacity()
+    pub fn is_index_over_hard_limit(&self, data: &Data) -> bool {
+        data.index_entry_count() > self.index_hard_limit()
     }
 
-    pub fn index_capacity(&self) -> u64 {
+    pub fn index_hard_limit(&self) -> u64 {
         let room = self.index_entry_limit();
         room.saturating_add(room / OVERFLOW)
     }
 
     /// Returns whether writes are rejected because of the limit on in-memory files, rather than
     /// `maxmemory`.
-    pub fn files_fill_memory(&self) -> bool {
+    pub fn is_in_memory_storage_full(&self) -> bool {
         self.files_fill_memory.load(Ordering::Relaxed)
     }
 
@@ -276,7 +281,7 @@ impl DataLimit {
     /// to evict and the eviction policy.
     pub(super) fn check_limits(&self, data: &Data) -> (DataAmount, EvictionPolicy) {
         let mut limit = self.limit.lock();
-        let now = clock::monotonic();
+        let now = clock::monotonic_now();
         let is_counting = data.store.is_meter_scan_running();
         let is_suspended = data.host.suspends_eviction();
         let is_in_force = limit.bytes > 0 && !is_suspended;
@@ -284,7 +289,7 @@ impl DataLimit {
         let volume = limit.room.max_live_bytes(evicts).filter(|_| !is_suspended);
         let size = DataAmount {
             counted: if is_in_force { self.size.total_bytes() } else { 0 },
-            records: if is_suspended { 0 } else { data.indexed_records() },
+            records: if is_suspended { 0 } else { data.index_entry_count() },
             logged: volume.map_or(0, |_| data.store.live_bytes()),
         };
         let counted = limit.bytes;
@@ -302,9 +307,9 @@ impl DataLimit {
         }
         self.record_excess(excess.counted > 0, now);
         if excess.is_zero() {
-            self.clear_fruitless_search();
+            self.clear_failed_eviction_search();
         }
-        let can_evict = evicts && self.last_search().is_none();
+        let can_evict = evicts && self.last_failed_eviction_search().is_none();
         // This limit applies only to in-memory files. On a real disk, writes continue until the
         // disk is full.
         let files_fill_memory = limit.room.is_in_memory() && excess.logged > 0;
@@ -325,7 +330,7 @@ impl DataLimit {
         self.watches_volume.store(is_watched, Ordering::Relaxed);
         self.set_write_admission(
             data,
-            if is_refused || (is_suspended && self.index_overflows(data)) {
+            if is_refused || (is_suspended && self.is_index_over_hard_limit(data)) {
                 WriteAdmission::Refused
             } else if awaits_eviction || awaits_space {
                 WriteAdmission::Waiting
@@ -357,13 +362,14 @@ impl DataLimit {
         if !is_cache || is_stream_too_long || data.host.suspends_eviction() {
             return true;
         }
-        let is_valid =
-            |it: FruitlessSearch| it.began >= arrived || it.version == data.store.last_version();
-        self.last_search().is_some_and(is_valid)
+        let is_valid = |it: FailedEvictionSearch| {
+            it.began >= arrived || it.version == data.store.last_version()
+        };
+        self.last_failed_eviction_search().is_some_and(is_valid)
     }
 }
 
 /// Returns the number of index entries, excluding those of the change stream.
 fn records_of_keys(data: &Data) -> u64 {
-    data.indexed_records().saturating_sub(data.change_stream_entries())
+    data.index_entry_count().saturating_sub(data.change_stream_entries())
 }

@@ -47,10 +47,10 @@ use parking_lot::{Condvar, Mutex};
 pub use self::access_tracking::{AccessTracker, AccessTrackingMode, lfu_counter};
 use self::amount::DataAmount;
 use self::choose::{VictimScan, VictimScanStep};
-use self::rank::Ranking;
+use self::rank::EvictionRanker;
 use self::remove::{EvictedKeys, evict_victims};
 use super::scope::KeyScope;
-use crate::eviction::limit::{FruitlessSearch, WriteAdmission};
+use crate::eviction::limit::{FailedEvictionSearch, WriteAdmission};
 use crate::sweep;
 
 /// How often the size of the data is compared with the limit.
@@ -77,7 +77,7 @@ const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// State shared between the eviction thread and the rest of the server.
 #[derive(Default)]
-pub struct Eviction {
+pub struct EvictionState {
     /// Tracks how recently or how frequently keys are accessed.
     pub uses: AccessTracker,
     /// Number of keys evicted since startup or the last `CONFIG RESETSTAT`.
@@ -95,10 +95,10 @@ struct Signal {
     changed: Condvar,
 }
 
-impl Eviction {
+impl EvictionState {
     /// Records progress for the watchdog. Only the eviction thread may call this.
     fn record_progress(&self) {
-        self.steps.get_or_init(Data::commit_polls_of_this_thread).fetch_add(1, Ordering::Relaxed);
+        self.steps.get_or_init(Data::commit_wait_heartbeat).fetch_add(1, Ordering::Relaxed);
     }
 
     /// Applies the `maxmemory` and `maxmemory-policy` settings.
@@ -116,7 +116,7 @@ impl Eviction {
     }
 
     /// Returns whether the eviction thread has a limit to enforce.
-    pub(crate) fn is_needed(&self) -> bool {
+    pub(crate) fn has_limit_to_enforce(&self) -> bool {
         *self.signal.is_needed.lock()
     }
 
@@ -131,7 +131,7 @@ impl Eviction {
     }
 }
 
-impl Drop for Eviction {
+impl Drop for EvictionState {
     fn drop(&mut self) {
         self.shutdown();
     }
@@ -157,7 +157,7 @@ pub fn start(data: &Arc<Data>) -> std::io::Result<JoinHandle<()>> {
                 let failures = batches.iter().filter(|batch| has_failed(batch)).count();
                 evictor.completed(&data, failures == 0);
             }
-            if data.shutdown.is_requested_within(INTERVAL) {
+            if data.shutdown.wait_timeout(INTERVAL) {
                 return;
             }
         }
@@ -200,7 +200,7 @@ struct Evictor {
     /// Whether the current step has already searched for victims.
     has_searched: bool,
     /// The time and store version at which the current pass over the log began.
-    round: Option<FruitlessSearch>,
+    round: Option<FailedEvictionSearch>,
     /// The monotonic time since which a lock has prevented the cleanup of deleted collections.
     locked_since: Option<Duration>,
     /// The monotonic time at which writes started waiting for eviction.
@@ -215,7 +215,7 @@ impl Evictor {
         if data.shutdown.is_requested() {
             return None;
         }
-        data.eviction.uses.age_marks(&data.store);
+        data.eviction.uses.decay_access_stats(&data.store);
         if data.store.is_meter_scan_running() {
             data.store.advance_meter_scan(COUNTED_AT_ONCE);
             data.eviction.record_progress();
@@ -240,12 +240,12 @@ impl Evictor {
     /// Removes some elements of deleted collections. Returns `None` if a command has locked them
     /// and eviction should wait for the lock.
     fn remove_deleted(&mut self, data: &Data) -> Option<Vec<BatchId>> {
-        let led = KeyScope::led_shards(data);
-        self.collections = data.limit.size.rootless_collections(DELETED_AT_ONCE);
+        let led = KeyScope::leader_shards(data);
+        self.collections = data.limit.size.unreferenced_collections(DELETED_AT_ONCE);
         self.collections.retain(|id| led.contains(&id.element_key(CollectionPart::Owner, &[])));
         let has_deleted = !self.collections.is_empty();
         let batches = self.remove_elements(data);
-        let now = clock::monotonic();
+        let now = clock::monotonic_now();
         let is_locked = has_deleted && batches.is_empty();
         self.locked_since = is_locked.then(|| self.locked_since.unwrap_or(now));
         self.locked_since.is_none_or(|since| now >= since + LOCK_TIMEOUT).then_some(batches)
@@ -255,7 +255,7 @@ impl Evictor {
     fn remove_elements(&mut self, data: &Data) -> Vec<BatchId> {
         let mut batches = Vec::new();
         let mut unfinished = Vec::new();
-        self.collections.sort_by_cached_key(|id| sweep::queue_of(data, *id));
+        self.collections.sort_by_cached_key(|id| sweep::queue_for_collection(data, *id));
         while !self.collections.is_empty()
             && batches.len() < BATCHES
             && !data.shutdown.is_requested()
@@ -278,16 +278,16 @@ impl Evictor {
         }
         let storing = data.limit.write_admission();
         self.waiting_since = (storing == WriteAdmission::Waiting)
-            .then(|| self.waiting_since.unwrap_or_else(clock::monotonic));
+            .then(|| self.waiting_since.unwrap_or_else(clock::monotonic_now));
         // If the last search found nothing to evict, there is no point in searching again until
         // something is written.
-        let last = data.limit.last_search().map(|search| search.version);
+        let last = data.limit.last_failed_eviction_search().map(|search| search.version);
         if excess.is_zero() || (self.round.is_none() && last == Some(data.store.last_version())) {
             self.round = None;
             return DataAmount::default();
         }
         // The leaders of the other shards see the same excess, and evict their part of it.
-        let led = KeyScope::led_shards(data).shard_count();
+        let led = KeyScope::leader_shards(data).shard_count();
         let held = KeyScope::local_shards(data).shard_count();
         excess.fraction(led.max(1), held.max(1))
     }
@@ -302,7 +302,7 @@ impl Evictor {
             // concurrently.
             let excess = self.excess(data).excess_over(proposed_size);
             let Some(policy) = self.policy.filter(|_| !excess.is_zero()) else { break };
-            let ranking = Ranking::new(&data.eviction.uses, &data.store, policy);
+            let ranking = EvictionRanker::new(&data.eviction.uses, &data.store, policy);
             let Ok(removed) = evict_victims(data, &mut self.walk, &ranking, excess) else { break };
             let EvictedKeys { batches, keys, size, collections } = removed;
             // Some candidates may have changed since they were selected. Try the remaining ones
@@ -325,28 +325,28 @@ impl Evictor {
         if is_committed && removed > 0 {
             data.eviction.evicted.fetch_add(removed, Ordering::Relaxed);
             self.barren_rounds = 0;
-            data.limit.clear_fruitless_search();
+            data.limit.clear_failed_eviction_search();
         }
     }
 
     /// Returns whether the leaders of other shards have had enough time to evict keys.
     fn has_waited_in_vain(&self, data: &Data) -> bool {
-        let is_over = |since| clock::monotonic().saturating_sub(since) >= OTHER_LEADERS_TIMEOUT;
+        let is_over = |since| clock::monotonic_now().saturating_sub(since) >= OTHER_LEADERS_TIMEOUT;
         data.exceeds_limit() || self.waiting_since.is_some_and(is_over)
     }
 
     /// Continues the search for victims. Returns `false` if nothing can be evicted right now.
-    fn search(&mut self, data: &Data, ranking: &Ranking) -> bool {
+    fn search(&mut self, data: &Data, ranking: &EvictionRanker) -> bool {
         // Starting a new pass now would select keys that are already being evicted or were just in
         // use.
         let is_too_soon =
             self.removed > 0 || (self.has_searched && self.barren_rounds > QUICK_ROUNDS);
-        if is_too_soon && self.walk.is_between_rounds() {
+        if is_too_soon && self.walk.is_between_passes() {
             return false;
         }
         self.has_searched = true;
-        let round = *self.round.get_or_insert_with(|| FruitlessSearch {
-            began: clock::monotonic(),
+        let round = *self.round.get_or_insert_with(|| FailedEvictionSearch {
+            began: clock::monotonic_now(),
             version: data.store.last_version(),
         });
         match self.walk.step(data, ranking, self.barren_rounds) {
@@ -360,7 +360,7 @@ impl Evictor {
                 if !met.own || self.barren_rounds >= MAX_FRUITLESS_ROUNDS {
                     self.barren_rounds = 0;
                     if !met.foreign || self.has_waited_in_vain(data) {
-                        data.limit.record_fruitless_search(data, round);
+                        data.limit.record_failed_eviction_search(data, round);
                     }
                     return false;
                 }

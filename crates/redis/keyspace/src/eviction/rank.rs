@@ -20,18 +20,18 @@ pub type EvictionRank = [u64; 3];
 
 /// Computes eviction ranks from the keys' access marks. A ranking is valid only until the marks are
 /// next aged.
-pub struct Ranking {
+pub struct EvictionRanker {
     policy: EvictionPolicy,
     moments: [AccessPeriod; MARKS],
 }
 
-impl Ranking {
-    pub fn new(uses: &AccessTracker, store: &KvStore, policy: EvictionPolicy) -> Ranking {
-        Ranking { policy, moments: uses.access_periods(store) }
+impl EvictionRanker {
+    pub fn new(uses: &AccessTracker, store: &KvStore, policy: EvictionPolicy) -> EvictionRanker {
+        EvictionRanker { policy, moments: uses.access_periods(store) }
     }
 
     /// Returns whether the policy evicts only keys that have an expiration time.
-    pub fn is_volatile(&self) -> bool {
+    pub fn evicts_only_volatile_keys(&self) -> bool {
         use EvictionPolicy::{VolatileLfu, VolatileLru, VolatileRandom, VolatileTtl};
         matches!(self.policy, VolatileLfu | VolatileLru | VolatileRandom | VolatileTtl)
     }

@@ -2,16 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use aryavarth::Effect;
+use aryavarth::WriteEffect;
 use aryavarth_settings::KeyEvents;
 use aryavarth_types::elements::CollectionId;
 use aryavarth_types::footprint::{self, MeasuredValue};
 use aryavarth_write_path::{BatchId, QueueId, QueueState, planted};
 
 use super::amount::DataAmount;
-use super::choose::{Victim, VictimScan};
+use super::choose::{EvictionCandidate, VictimScan};
 use super::machine_limits::INDEX_ENTRIES_PER_ELEMENT;
-use super::rank::Ranking;
+use super::rank::EvictionRanker;
 use crate::Data;
 
 /// Maximum number of keys to evict per step, which bounds the work done while a write queue is
@@ -43,17 +43,20 @@ pub struct EvictionBlocked;
 pub fn evict_victims(
     data: &Data,
     walk: &mut VictimScan,
-    ranking: &Ranking,
+    ranking: &EvictionRanker,
     wanted: DataAmount,
 ) -> Result<EvictedKeys, EvictionBlocked> {
-    let mut by_queue = BTreeMap::<QueueId, Vec<(Victim, DataAmount)>>::new();
+    let mut by_queue = BTreeMap::<QueueId, Vec<(EvictionCandidate, DataAmount)>>::new();
     let mut left = wanted;
     for _ in 0..KEYS_PER_STEP {
         let next = (!left.is_zero()).then(|| walk.next_victim()).flatten();
         let Some(victim) = next else { break };
         let Some(size) = size(data, &victim) else { continue };
         left = left.excess_over(size);
-        by_queue.entry(data.write_queues.queue_of(&victim.key)).or_default().push((victim, size));
+        by_queue
+            .entry(data.write_queues.queue_for_key(&victim.key))
+            .or_default()
+            .push((victim, size));
     }
     let mut removed = EvictedKeys::default();
     let mut is_busy = false;
@@ -79,17 +82,20 @@ pub fn evict_victims(
             }
         }
         if removed.keys > before {
-            removed.batches.push(state.open_batch());
+            removed.batches.push(state.open_batch_id());
             state.flush();
         }
-        data.unlock_and_wake_blocked(state);
+        data.unlock_and_wake_clients(state);
     }
     if is_busy && removed.keys == 0 { Err(EvictionBlocked) } else { Ok(removed) }
 }
 
 /// Returns the size of a victim including its elements, or `None` if the key no longer exists.
-fn size(data: &Data, Victim { keyspace, key, .. }: &Victim) -> Option<DataAmount> {
-    let keyspace = data.databases.keyspace(data.databases.database_of_keyspace(*keyspace)?);
+fn size(
+    data: &Data,
+    EvictionCandidate { keyspace, key, .. }: &EvictionCandidate,
+) -> Option<DataAmount> {
+    let keyspace = data.databases.keyspace(data.databases.database_for_keyspace(*keyspace)?);
     let read = keyspace.reader().read(key, |entry| {
         let bytes =
             footprint::key_footprint(key, entry.tag, MeasuredValue::from_bytes(entry.value));
@@ -103,9 +109,9 @@ fn size(data: &Data, Victim { keyspace, key, .. }: &Victim) -> Option<DataAmount
 }
 
 /// Returns whether a key has been accessed since it was selected for eviction.
-fn was_used(data: &Data, ranking: &Ranking, victim: &Victim) -> bool {
-    data.databases.database_of_keyspace(victim.keyspace).is_some_and(|database| {
-        ranking.access_score(data.databases.keyspace(database).mark(&victim.key)) > victim.usage
+fn was_used(data: &Data, ranking: &EvictionRanker, victim: &EvictionCandidate) -> bool {
+    data.databases.database_for_keyspace(victim.keyspace).is_some_and(|database| {
+        ranking.access_score(data.databases.keyspace(database).key_mark(&victim.key)) > victim.usage
     })
 }
 
@@ -114,12 +120,12 @@ fn was_used(data: &Data, ranking: &Ranking, victim: &Victim) -> bool {
 fn remove(
     data: &Data,
     state: &mut QueueState,
-    (victim, size): (&Victim, DataAmount),
+    (victim, size): (&EvictionCandidate, DataAmount),
     removed: &mut EvictedKeys,
 ) {
-    let Victim { keyspace, key, version, .. } = victim;
-    let Some(database) = data.databases.database_of_keyspace(*keyspace) else { return };
-    if state.find_uncommitted(*keyspace, key).is_some() || state.locks().is_key_locked(key) {
+    let EvictionCandidate { keyspace, key, version, .. } = victim;
+    let Some(database) = data.databases.database_for_keyspace(*keyspace) else { return };
+    if state.find_uncommitted_write(*keyspace, key).is_some() || state.locks().is_key_locked(key) {
         return;
     }
     let collection = data.databases.keyspace(database).reader().read(key, |entry| {
@@ -134,7 +140,7 @@ fn remove(
         let _ = data.databases.keyspace(database).remove(key);
         return;
     }
-    state.stage(*keyspace, key, Effect::Remove);
+    state.stage_write(*keyspace, key, WriteEffect::Remove);
     let mut notes = Vec::new();
     data.write_queues.observers().record_event(
         &mut notes,
@@ -143,7 +149,7 @@ fn remove(
         database,
         key,
     );
-    state.annotate(notes);
+    state.add_annotations(notes);
     removed.keys += 1;
     removed.size = removed.size.plus(size);
     removed.collections.extend(collection);

@@ -25,7 +25,7 @@ use crate::databases::Databases;
 
 /// Running totals of the size of each keyspace and each large collection.
 #[derive(Debug)]
-pub struct DataSize(Mutex<Sums>);
+pub struct DataSizeTracker(Mutex<Sums>);
 
 #[derive(Debug, Default)]
 struct Sums {
@@ -59,10 +59,10 @@ pub struct CollectionUsage {
     elements: Option<KeyspaceNumber>,
 }
 
-impl DataSize {
-    pub fn new(databases: &Databases) -> DataSize {
+impl DataSizeTracker {
+    pub fn new(databases: &Databases) -> DataSizeTracker {
         let keyspaces = databases.all().map(|it| (databases.keyspace(it).number(), 0)).collect();
-        DataSize(Mutex::new(Sums { keyspaces, ..Sums::default() }))
+        DataSizeTracker(Mutex::new(Sums { keyspaces, ..Sums::default() }))
     }
 
     /// Returns the size of all databases in bytes. This is an underestimate while the store is
@@ -71,7 +71,7 @@ impl DataSize {
         self.0.lock().total
     }
 
-    /// Returns the highest [`total_bytes`](DataSize::total_bytes) since the start of the server.
+    /// Returns the highest [`total_bytes`](DataSizeTracker::total_bytes) since the start of the server.
     pub fn peak_bytes(&self) -> u64 {
         self.0.lock().peak
     }
@@ -82,7 +82,7 @@ impl DataSize {
 
     /// Returns up to `most` collections that are deleted or still being built. Their elements do
     /// not count towards `maxmemory`, but still occupy the index and the disk.
-    pub fn rootless_collections(&self, most: usize) -> Vec<CollectionId> {
+    pub fn unreferenced_collections(&self, most: usize) -> Vec<CollectionId> {
         self.0.lock().rootless.iter().take(most).map(|id| CollectionId::from_bits(*id)).collect()
     }
 }
@@ -141,7 +141,7 @@ impl Sums {
     }
 }
 
-impl RecordMeter for DataSize {
+impl RecordMeter for DataSizeTracker {
     fn covers(&self, keyspace: KeyspaceNumber) -> bool {
         keyspace != CHANGES.number
     }

@@ -37,7 +37,7 @@ impl DiskSpaceShortage {
 pub fn is_local_disk_low(data: &Data) -> bool {
     // A cluster uses a lower threshold, because a shard's leader rejects writes before the disk
     // does.
-    data.store.fullness()
+    data.store.disk_fullness()
         >= if data.cluster.is_some() { DiskFullness::Nearly } else { DiskFullness::Tight }
 }
 

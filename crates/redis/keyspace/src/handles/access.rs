@@ -2,19 +2,19 @@
 //! queue lock.
 
 use aryavarth::{Keyspace, Reader, Snapshot, SpaceClaim, Term, UnixMillis};
-use aryavarth_base::containment::without_containment;
+use aryavarth_base::containment::without_panic_containment;
 use aryavarth_topology::Database;
-use aryavarth_write_path::{QueueGuard, QueueId, QueueState, RequestStart, WriteQueue};
+use aryavarth_write_path::{QueueGuard, QueueId, QueueState, RequestSavepoint, WriteQueue};
 
 use super::attempt::NonBlockingAttempt;
-use super::changes::OpenChange;
+use super::changes::InProgressChange;
 use super::context::CommandMode;
-use super::tally::RequestEventTally;
-use super::work::{ElementReads, ExecutionThread};
+use super::tally::RequestEventDeduplicator;
+use super::work::{ElementReadCounter, ExecutionThread};
 use crate::blocks::BlockEditor;
 use crate::cluster::RecordsLock;
 use crate::error::CommandError;
-use crate::memory::MeteredMemory;
+use crate::memory::MemoryMeter;
 use crate::{Data, LookupCounters, RequestOrigin};
 
 /// The replica from which a command reads.
@@ -65,7 +65,7 @@ pub struct DataAccess<'s> {
     pub(super) attempt: NonBlockingAttempt,
     /// The rollback point set by the current request's first write. The write queue stays locked
     /// from then on.
-    first_write: Option<RequestStart>,
+    first_write: Option<RequestSavepoint>,
     /// The snapshot that a long-running command reads instead of the latest state.
     pub(super) snapshot: Option<Snapshot>,
     /// The database of the current command.
@@ -81,7 +81,7 @@ pub struct DataAccess<'s> {
     /// Whether a command has encountered a large collection, which suggests that the following
     /// commands will too.
     pub(super) has_found_collection: bool,
-    pub(super) tally: RequestEventTally,
+    pub(super) tally: RequestEventDeduplicator,
     /// The replica that the current request reads.
     pub(super) source: ReadSource,
     /// The lock held while a request reads several records on a follower.
@@ -101,7 +101,7 @@ pub struct DataAccess<'s> {
     /// keys.
     pub(super) has_looked_up: bool,
     /// Tracks and limits how many elements of large collections the current command reads.
-    pub(super) element_reads: ElementReads,
+    pub(super) element_reads: ElementReadCounter,
     pub(super) thread: ExecutionThread,
     /// Whether this thread's job keeps running after its client is killed.
     pub(super) outlives_client: bool,
@@ -109,11 +109,11 @@ pub struct DataAccess<'s> {
     /// Whether an element update has failed, leaving the command's writes incomplete.
     pub(super) is_torn: bool,
     /// Measures the memory that the current command allocates.
-    pub(super) memory: MeteredMemory<'s>,
+    pub(super) memory: MemoryMeter<'s>,
     /// The error that caused one of the current command's writes to be skipped.
     pub(super) refused_write: Option<CommandError>,
     /// The change that the current command is writing, if it is being described for replicas.
-    pub(super) change: Option<OpenChange>,
+    pub(super) change: Option<InProgressChange>,
     /// The keys that commands have opened, recorded only when a test asks for them.
     #[cfg(any(test, feature = "simulation"))]
     pub(super) opened: Option<Vec<(Vec<u8>, aryavarth_acl::KeyOpenMode)>>,
@@ -122,7 +122,10 @@ pub struct DataAccess<'s> {
 /// Returns whether a record that expires at `expires_at` is [hidden](DataAccess::expiry_cutoff)
 /// from the client.
 #[inline]
-pub(super) fn is_hidden(expires_at: Option<UnixMillis>, until: Option<UnixMillis>) -> bool {
+pub(super) fn is_hidden_by_expiry(
+    expires_at: Option<UnixMillis>,
+    until: Option<UnixMillis>,
+) -> bool {
     until.zip(expires_at).is_some_and(|(until, deadline)| deadline <= until)
 }
 
@@ -143,7 +146,7 @@ impl<'s> DataAccess<'s> {
             first_write: None,
             lookups,
             has_found_collection: false,
-            tally: RequestEventTally::default(),
+            tally: RequestEventDeduplicator::default(),
             snapshot: None,
             database: Database::FIRST,
             keyspace: &data.store,
@@ -156,7 +159,7 @@ impl<'s> DataAccess<'s> {
             has_written: false,
             least_claim: SpaceClaim::Growth,
             has_looked_up: false,
-            element_reads: ElementReads::UNLIMITED,
+            element_reads: ElementReadCounter::UNLIMITED,
             thread: ExecutionThread::Worker,
             outlives_client: false,
             editor: BlockEditor::default(),
@@ -179,7 +182,7 @@ impl<'s> DataAccess<'s> {
         }
         self.has_written = false;
         self.has_looked_up = false;
-        self.element_reads = ElementReads::ON_WORKER;
+        self.element_reads = ElementReadCounter::ON_WORKER;
     }
 
     /// Releases the current replica after a request, because the next request may target a
@@ -200,7 +203,7 @@ impl<'s> DataAccess<'s> {
     /// them, or `None` if the store's own expiry check is sufficient.
     #[inline]
     pub(crate) fn expiry_cutoff(&self) -> Option<UnixMillis> {
-        (self.clock == ReadClock::Running).then(|| self.reader.ttl_start())
+        (self.clock == ReadClock::Running).then(|| self.reader.ttl_base_time())
     }
 
     /// Selects the database for the next command. A write command must lock its queue first, so
@@ -216,22 +219,25 @@ impl<'s> DataAccess<'s> {
     /// Locks a write queue. The lock is held until `self` is dropped or a different queue is
     /// requested.
     #[inline]
-    pub fn queue(&mut self, queue_id: QueueId) -> &mut QueueState {
+    pub fn lock_queue(&mut self, queue_id: QueueId) -> &mut QueueState {
         self.guard.lock_as_reader(queue_id, &mut self.reader)
     }
 
-    /// Like [`queue`](DataAccess::queue), but also returns the block editor.
+    /// Like [`lock_queue`](DataAccess::lock_queue), but also returns the block editor.
     #[inline]
-    pub(super) fn queue_and_editor(
+    pub(super) fn lock_queue_with_editor(
         &mut self,
         queue_id: QueueId,
     ) -> (&mut QueueState, &mut BlockEditor) {
         (self.guard.lock_as_reader(queue_id, &mut self.reader), &mut self.editor)
     }
 
-    /// Like [`queue`](DataAccess::queue), but also returns the store reader.
+    /// Like [`lock_queue`](DataAccess::lock_queue), but also returns the store reader.
     #[inline]
-    pub(super) fn queue_and_reader(&mut self, queue_id: QueueId) -> (&mut QueueState, &Reader<'s>) {
+    pub(super) fn lock_queue_with_reader(
+        &mut self,
+        queue_id: QueueId,
+    ) -> (&mut QueueState, &Reader<'s>) {
         (self.guard.lock_as_reader(queue_id, &mut self.reader), &self.reader)
     }
 
@@ -245,13 +251,13 @@ impl<'s> DataAccess<'s> {
         work: impl FnOnce(&mut QueueState) -> R,
     ) -> R {
         let state = self.guard.lock_as_reader(queue_id, &mut self.reader);
-        without_containment(|| self.reader.interrupted(|| work(state)))
+        without_panic_containment(|| self.reader.interrupted(|| work(state)))
     }
 
     /// Proposes the open batch of the locked queue if it is large. Returns whether it did. Call it
     /// only between requests.
     #[inline]
-    pub fn propose_if_large(&mut self) -> bool {
+    pub fn propose_batch_if_large(&mut self) -> bool {
         let Some(state) = self.guard.locked_queue().filter(|state| state.is_open_batch_full())
         else {
             return false;
@@ -274,10 +280,10 @@ impl<'s> DataAccess<'s> {
     #[inline]
     pub(super) fn begin_write(&mut self, queue_id: QueueId, claim: SpaceClaim) {
         if self.first_write.is_none() {
-            self.first_write = Some(self.queue(queue_id).begin_request());
+            self.first_write = Some(self.lock_queue(queue_id).begin_request());
         }
         let claim = claim.max(self.least_claim);
-        self.queue(queue_id).declare_disk_claim(claim);
+        self.lock_queue(queue_id).set_disk_space_claim(claim);
     }
 
     /// Clears the rollback point when the open batch is proposed. The request must not have made
@@ -290,13 +296,13 @@ impl<'s> DataAccess<'s> {
     #[cold]
     pub fn undo_writes(&mut self) -> bool {
         let Some(start) = self.first_write.take() else { return false };
-        self.queue(start.batch.queue_id).undo_request(start);
+        self.lock_queue(start.batch.queue_id).roll_back_request(start);
         true
     }
 
     /// Finishes the current [`NonBlockingAttempt`], rolling back its writes if it needed a record
     /// that was not in memory.
-    pub fn end_attempt(&mut self) {
+    pub fn end_non_blocking_attempt(&mut self) {
         if std::mem::replace(&mut self.attempt, NonBlockingAttempt::NONE).had_cache_miss() {
             self.undo_writes();
         }
@@ -314,20 +320,20 @@ pub struct SuspendedRequest {
 impl<'s> DataAccess<'s> {
     /// Chooses where the current request looks up its keys while all data is being replaced.
     #[inline(always)]
-    pub fn use_view(&mut self, view: KeyView) {
+    pub fn set_key_view(&mut self, view: KeyView) {
         self.view = view;
     }
 
     /// Chooses the replica that the current request reads, until
     /// [`release_replica`](Self::release_replica).
     #[inline(always)]
-    pub fn read_from(&mut self, source: ReadSource) {
+    pub fn set_read_source(&mut self, source: ReadSource) {
         self.source = source;
     }
 
     /// Holds the lock that keeps a follower from applying entries. `None` releases it.
     #[inline(always)]
-    pub fn hold_records_lock(&mut self, lock: Option<RecordsLock>) {
+    pub fn set_apply_lock(&mut self, lock: Option<RecordsLock>) {
         self.records_lock = lock;
     }
 
@@ -335,7 +341,7 @@ impl<'s> DataAccess<'s> {
     /// restarted, `tally` holds the events that earlier executions already counted. A write request
     /// must already have locked its queue.
     #[inline(always)]
-    pub fn begin_run(&mut self, database: Database, tally: RequestEventTally) {
+    pub fn begin_execution(&mut self, database: Database, tally: RequestEventDeduplicator) {
         self.reader.refresh_time();
         self.select(database);
         self.tally = tally;
@@ -343,12 +349,12 @@ impl<'s> DataAccess<'s> {
 
     /// Starts executing a request on a dedicated thread. Its writes go to the queue `private`
     /// instead of the shared queue with the same ID, and it reads from `snapshot` if one is given.
-    pub fn begin_detached_run(
+    pub fn begin_offloaded_execution(
         &mut self,
         private: &'s WriteQueue,
         snapshot: Option<Snapshot>,
         database: Database,
-        tally: RequestEventTally,
+        tally: RequestEventDeduplicator,
     ) {
         self.guard = QueueGuard::with_private_queue(&self.data.write_queues, private);
         self.thread = ExecutionThread::Own;
@@ -361,21 +367,21 @@ impl<'s> DataAccess<'s> {
 
     /// Begins a [`NonBlockingAttempt`], during which reads fail instead of waiting for the disk.
     #[inline(always)]
-    pub fn begin_attempt(&mut self) {
+    pub fn begin_non_blocking_attempt(&mut self) {
         self.attempt.begin();
     }
 
     /// Starts a script or transaction that can be moved off its worker thread if it turns out to be
-    /// slow. Pass the returned value to [`end_movable_unit`](Self::end_movable_unit).
+    /// slow. Pass the returned value to [`end_offloadable_transaction`](Self::end_offloadable_transaction).
     #[inline(always)]
-    pub fn begin_movable_unit(&mut self) -> ExecutionThread {
+    pub fn begin_offloadable_transaction(&mut self) -> ExecutionThread {
         std::mem::replace(&mut self.thread, ExecutionThread::WorkerInMovableUnit)
     }
 
     /// Finishes a script or transaction. `outer` is the value returned by
-    /// [`begin_movable_unit`](Self::begin_movable_unit).
+    /// [`begin_offloadable_transaction`](Self::begin_offloadable_transaction).
     #[inline(always)]
-    pub fn end_movable_unit(&mut self, outer: ExecutionThread) {
+    pub fn end_offloadable_transaction(&mut self, outer: ExecutionThread) {
         self.thread = outer;
     }
 
@@ -400,7 +406,7 @@ impl<'s> DataAccess<'s> {
     /// Allows subsequent writes to use at least as much of the reserved disk space as `claim`
     /// permits.
     #[inline(always)]
-    pub fn claim_at_least(&mut self, claim: SpaceClaim) {
+    pub fn allow_reserved_disk_space(&mut self, claim: SpaceClaim) {
         self.least_claim = claim;
     }
 
@@ -413,13 +419,13 @@ impl<'s> DataAccess<'s> {
     /// Counts an event for the statistics. Returns `false` if the request already counted it before
     /// being restarted.
     #[inline(always)]
-    pub fn is_new_event(&mut self) -> bool {
-        self.tally.count_and_check_new()
+    pub fn register_stats_event(&mut self) -> bool {
+        self.tally.register_event()
     }
 
     /// Returns whether a command has found a large collection since the last call.
     #[inline(always)]
-    pub fn take_found_collection(&mut self) -> bool {
+    pub fn take_large_collection_flag(&mut self) -> bool {
         if !self.has_found_collection {
             return false;
         }
@@ -429,13 +435,13 @@ impl<'s> DataAccess<'s> {
 
     /// Releases the memory charged to the current command and resets its memory meter.
     #[inline(always)]
-    pub fn restart_memory(&mut self) {
+    pub fn reset_memory_meter(&mut self) {
         self.memory.restart();
     }
 
     /// Starts to record the keys that commands open.
     #[cfg(any(test, feature = "simulation"))]
-    pub fn record_opened_keys(&mut self) {
+    pub fn start_tracking_opened_keys(&mut self) {
         self.opened = Some(Vec::new());
     }
 
@@ -448,7 +454,7 @@ impl<'s> DataAccess<'s> {
     /// Allows the open batch to be proposed when it is full, as for a command outside a
     /// transaction. Used by tests that call the handles directly.
     #[cfg(any(test, feature = "simulation"))]
-    pub fn allow_making_room(&mut self) {
+    pub fn enable_auto_propose(&mut self) {
         self.may_make_room = true;
     }
 }
@@ -487,51 +493,51 @@ impl<'s> DataAccess<'s> {
 
     /// Returns where the current request looks up its keys.
     #[inline(always)]
-    pub fn view(&self) -> KeyView {
+    pub fn key_view(&self) -> KeyView {
         self.view
     }
 
     /// Returns the replica that the current request reads.
     #[inline(always)]
-    pub fn source(&self) -> ReadSource {
+    pub fn read_source(&self) -> ReadSource {
         self.source
     }
 
     /// Returns whether the request holds the lock that stops this follower from applying log
     /// entries.
     #[inline(always)]
-    pub fn holds_records_lock(&self) -> bool {
+    pub fn holds_apply_lock(&self) -> bool {
         self.records_lock.is_some()
     }
 
     /// Returns the kind of thread on which the request runs.
     #[inline(always)]
-    pub fn thread(&self) -> ExecutionThread {
+    pub fn execution_thread(&self) -> ExecutionThread {
         self.thread
     }
 
     /// Returns the state of the attempt to run without waiting for the disk.
     #[inline(always)]
-    pub fn attempt(&self) -> &NonBlockingAttempt {
+    pub fn non_blocking_attempt(&self) -> &NonBlockingAttempt {
         &self.attempt
     }
 
     /// Returns the statistics events counted for this request so far, including before any
     /// restarts.
     #[inline(always)]
-    pub fn tally(&self) -> RequestEventTally {
+    pub fn event_deduplicator(&self) -> RequestEventDeduplicator {
         self.tally
     }
 
     /// Returns what the current command has read from large collections.
     #[inline(always)]
-    pub fn element_reads(&self) -> ElementReads {
+    pub fn element_reads(&self) -> ElementReadCounter {
         self.element_reads
     }
 
     /// Returns the memory charged to the current command, in bytes.
     #[inline(always)]
-    pub fn memory_taken(&self) -> usize {
+    pub fn charged_memory_bytes(&self) -> usize {
         self.memory.charged_bytes()
     }
 }

@@ -17,21 +17,21 @@ use aryavarth::{EntryRef, Error, Keyspace, ScanPosition, UnixMillis};
 use aryavarth_resp::Reply;
 
 pub use self::count::{
-    CountAccuracy, KeyCounts, has_unverified_writes, key_count, key_counts, reply_with_key_count,
-    reply_with_keyspace_stats, samples_deadlines,
+    CountAccuracy, KeyCounts, has_unverified_writes, key_count, key_counts, needs_expiry_sampling,
+    reply_with_key_count, reply_with_keyspace_stats,
 };
 pub use self::random::reply_with_random_key;
-pub use self::remove::{remove_all, remove_from_led_shards, remove_in_transaction};
-pub use self::rewrite::{LedShards, all_shards};
+pub use self::remove::{clear_leader_shards, remove_all, remove_all_in_transaction};
+pub use self::rewrite::{LeaderShards, all_shard_descriptors};
 pub use self::scan::{
-    KeyScanRequest, OnCorruption, POSITION_BITS, PatternFilter, TypeFilter,
+    CorruptionPolicy, KeyScanRequest, POSITION_BITS, PatternFilter, TypeFilter,
     reply_with_matching_keys, reply_with_scan_page,
 };
 pub use self::slot::{reply_with_slot_key_count, reply_with_slot_keys};
 use crate::ClientFlags;
 use crate::Context;
 use crate::error::{CommandError, CommandResult, DISCONNECTED};
-use crate::handles::access::is_hidden;
+use crate::handles::access::is_hidden_by_expiry;
 use crate::handles::context::CommandMode;
 
 /// Number of keys in the first step of a scan, which is enough when the caller needs just any one
@@ -64,7 +64,7 @@ impl ScanRequester {
     }
 
     fn sees(&self, entry: &EntryRef<'_>) -> bool {
-        !is_hidden(entry.expires_at, self.hidden_until)
+        !is_hidden_by_expiry(entry.expires_at, self.hidden_until)
     }
 
     /// Fails if the scan should be cancelled because the server is closing or the client has

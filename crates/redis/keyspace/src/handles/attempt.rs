@@ -12,7 +12,7 @@
 //! Misses are checked when the attempt ends, regardless of how the command handled the failed read.
 //! Commands therefore need no code for this, and cannot hide a miss by ignoring an error.
 
-use aryavarth::{CacheMisses, DiskWait};
+use aryavarth::{CacheMisses, DiskWaitPolicy};
 
 use crate::error::{CommandResult, RestartReason};
 
@@ -20,31 +20,32 @@ use crate::error::{CommandResult, RestartReason};
 /// waiting for the disk.
 #[derive(Debug)]
 pub struct NonBlockingAttempt {
-    waiting: DiskWait,
+    waiting: DiskWaitPolicy,
 }
 
 impl NonBlockingAttempt {
     /// The state outside of an attempt, in which reads may block on the disk.
-    pub(super) const NONE: NonBlockingAttempt = NonBlockingAttempt { waiting: DiskWait::Allowed };
+    pub(super) const NONE: NonBlockingAttempt =
+        NonBlockingAttempt { waiting: DiskWaitPolicy::Allowed };
 
     pub fn begin(&mut self) {
-        self.waiting = DiskWait::Refused;
+        self.waiting = DiskWaitPolicy::Refused;
     }
 
     #[inline]
-    pub(super) fn disk_wait_policy(&self) -> DiskWait {
+    pub(super) fn disk_wait_policy(&self) -> DiskWaitPolicy {
         self.waiting
     }
 
     #[inline]
     pub fn is_running(&self) -> bool {
-        self.waiting == DiskWait::Refused
+        self.waiting == DiskWaitPolicy::Refused
     }
 
     /// Returns whether the attempt has had a cache miss, so that any further work on it is wasted.
     #[inline]
     pub fn had_cache_miss(&self) -> bool {
-        self.is_running() && CacheMisses::any_recorded()
+        self.is_running() && CacheMisses::has_recorded_misses()
     }
 
     /// Ensures that the request may block on the disk. Called before reads that are too numerous to

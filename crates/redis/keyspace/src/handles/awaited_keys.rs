@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use aryavarth_acl::spec::{CommandSpec, Properties};
+use aryavarth_acl::spec::{CommandProperties, CommandSpec};
 use aryavarth_resp::OwnedRequest;
 use aryavarth_write_path::{WaitCondition, WakeReason};
 
@@ -21,6 +21,10 @@ pub struct AwaitedKeys {
 /// Classifies a command's writes, other than key removals, by which blocked clients they could
 /// unblock.
 #[inline]
-pub(crate) fn wakeup_kind(spec: &CommandSpec) -> WakeReason {
-    if spec.has(Properties::ADDS_NO_STREAM_ENTRIES) { WakeReason::Pending } else { WakeReason::Any }
+pub(crate) fn wake_reason_for_command(spec: &CommandSpec) -> WakeReason {
+    if spec.has_property(CommandProperties::ADDS_NO_STREAM_ENTRIES) {
+        WakeReason::Pending
+    } else {
+        WakeReason::Any
+    }
 }

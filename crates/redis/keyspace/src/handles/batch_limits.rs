@@ -34,9 +34,9 @@ impl BatchLimits<'_, '_, '_> {
     /// Checks that the store accepts this key with a value of `length` bytes. Otherwise the whole
     /// batch would fail, including the commands of other clients.
     #[inline]
-    pub fn check(&mut self, key: &[u8], length: usize) -> CommandResult {
+    pub fn check_write(&mut self, key: &[u8], length: usize) -> CommandResult {
         super::opening::check_key_access(self.cx, key, KeyOpenMode::Write)?;
-        self.cx.work_budget().expect_bytes(length)?;
+        self.cx.work_budget().declare_bytes_to_copy(length)?;
         let hot = self.cx.access.data.config.hot_settings();
         let longest_key = hot.max_key_length();
         let longest_value = hot.max_value_length();
@@ -50,7 +50,7 @@ impl BatchLimits<'_, '_, '_> {
         }
         let first = self.cx.call.first_own;
         let keyspace = self.cx.access.keyspace.number();
-        let freed = self.cx.queue().bytes_replaced_by(first, keyspace, key, length);
+        let freed = self.cx.queue().replaced_byte_count(first, keyspace, key, length);
         if self.has_room(record, record, freed) { Ok(()) } else { Err(WRITE_TOO_LARGE) }
     }
 
@@ -65,25 +65,25 @@ impl BatchLimits<'_, '_, '_> {
     }
 
     /// Checks several writes against the limits, both individually and in total.
-    pub fn check_all<'k>(
+    pub fn check_writes<'k>(
         &mut self,
         pairs: impl Iterator<Item = (&'k [u8], usize)>,
     ) -> CommandResult {
         let mut total = 0;
         let mut last = 0;
         for (key, length) in pairs {
-            self.check(key, length)?;
+            self.check_write(key, length)?;
             last = record(key, length);
             total += last;
         }
-        self.cx.work_budget().expect_bytes(total as usize)?;
+        self.cx.work_budget().declare_bytes_to_copy(total as usize)?;
         self.cx.access.unwritten = total;
         self.check_room(total, last)
     }
 
     /// Accounts for a write of `length` bytes to `key`. Returns how many of the bytes approved by
-    /// [`check_all`](BatchLimits::check_all) remain to be written afterwards.
-    pub(crate) fn left_to_write(&mut self, key: &[u8], length: usize) -> u64 {
+    /// [`check_writes`](BatchLimits::check_writes) remain to be written afterwards.
+    pub(crate) fn consume_reserved_bytes(&mut self, key: &[u8], length: usize) -> u64 {
         let left = self.cx.access.unwritten.saturating_sub(record(key, length));
         self.cx.access.unwritten = left;
         left
@@ -91,7 +91,7 @@ impl BatchLimits<'_, '_, '_> {
 
     /// Checks that one batch can remove `from` and write `length` bytes to `to`.
     pub fn check_move(&mut self, from: &[u8], to: &[u8], length: usize) -> CommandResult {
-        self.check(to, length)?;
+        self.check_write(to, length)?;
         let last = record(to, length);
         self.check_room(record(from, 0) + last, last)
     }
@@ -106,7 +106,7 @@ impl BatchLimits<'_, '_, '_> {
     /// Checks that `changes` element updates fit into one batch. `bytes` is the total length of
     /// their names and values.
     pub fn check_elements(&mut self, changes: usize, bytes: usize) -> CommandResult {
-        self.cx.work_budget().expect_bytes(bytes)?;
+        self.cx.work_budget().declare_bytes_to_copy(bytes)?;
         if self.has_room_for_elements(changes, bytes)? { Ok(()) } else { Err(WRITE_TOO_LARGE) }
     }
 
@@ -150,7 +150,7 @@ impl BatchLimits<'_, '_, '_> {
         if !is_first || self.cx.mode == CommandMode::Transaction {
             return Ok(false);
         }
-        let batch = self.cx.queue().open_batch();
+        let batch = self.cx.queue().open_batch_id();
         match self.make_room() {
             Err(error) if self.cx.call.depends == Some(batch) => Err(error.into()),
             _ => Ok(self.has_room(total, last, 0)),
@@ -172,7 +172,9 @@ impl BatchLimits<'_, '_, '_> {
     pub fn make_room(&mut self) -> Result<(), BatchError> {
         self.cx.access.clear_rollback_point();
         self.cx.access.editor.invalidate_cache();
-        self.cx.access.with_queue_for_proposal(self.cx.call.queue_id, |state| state.make_room())
+        self.cx
+            .access
+            .with_queue_for_proposal(self.cx.call.queue_id, |state| state.flush_for_large_command())
     }
 
     /// Returns whether records totalling `total` bytes fit into the open batch once `freed` bytes

@@ -15,7 +15,7 @@
 //! The commands are deterministic: they name any randomly chosen members, and give deadlines as
 //! absolute timestamps. Only idempotent stream producers need commands from Redis 8.6.
 //!
-//! Every write passes through `describe_record_write` or `describe_element_write`, which fall back
+//! Every write passes through `capture_record_write` or `capture_element_write`, which fall back
 //! to sending the whole value. A new command is therefore replicated correctly without a
 //! description, which is only an optimization. The whole value is also sent for a small hash that
 //! is renamed, moved or copied, for a new stream without entries, and for a stream whose counters
@@ -27,7 +27,7 @@
 mod commands;
 mod stream;
 
-use aryavarth::Effect;
+use aryavarth::WriteEffect;
 use aryavarth_resp::{Command, cmd};
 use aryavarth_topology::Database;
 use aryavarth_types::elements::CollectionId;
@@ -56,13 +56,13 @@ enum ChangeExtent {
 /// The Redis commands that describe the writes about to be made. If there are none, the writes are
 /// replicated as whole values.
 #[must_use]
-pub struct DescribedChange(Result<Option<(ChangeExtent, EncodedCommands)>, CommandError>);
+pub struct ChangeCommands(Result<Option<(ChangeExtent, EncodedCommands)>, CommandError>);
 
 /// The state of a described change while its writes are being staged.
 #[derive(Debug)]
-pub struct OpenChange {
+pub struct InProgressChange {
     reach: ChangeExtent,
-    /// Number of `BatchNote`s in the open batch before this change's first write, or `None` if it
+    /// Number of `BatchAnnotation`s in the open batch before this change's first write, or `None` if it
     /// has not written yet.
     first_note: Option<usize>,
     /// Whether the change removed its key, so that `DEL` is sent instead of its commands.
@@ -71,12 +71,13 @@ pub struct OpenChange {
 
 /// Returns whether writes must be described as commands, for replicas or the change stream.
 #[inline]
-pub(super) fn descriptions_enabled(cx: &Context<'_, '_>) -> bool {
-    cx.data().write_queues.observers().wants_descriptions() && !cx.access.database.is_staged()
+pub(super) fn is_change_capture_enabled(cx: &Context<'_, '_>) -> bool {
+    cx.data().write_queues.observers().needs_replication_commands()
+        && !cx.access.database.is_staged()
 }
 
-impl DescribedChange {
-    pub(super) const UNDESCRIBED: DescribedChange = DescribedChange(Ok(None));
+impl ChangeCommands {
+    pub(super) const UNDESCRIBED: ChangeCommands = ChangeCommands(Ok(None));
 
     /// Describes a change to part of the value at `key`.
     #[inline]
@@ -84,8 +85,8 @@ impl DescribedChange {
         cx: &mut Context<'_, '_>,
         key: &[u8],
         describe: impl FnOnce(&mut ChangeDescription<'_>),
-    ) -> DescribedChange {
-        DescribedChange::of(cx, ChangeExtent::Part, key, describe)
+    ) -> ChangeCommands {
+        ChangeCommands::of(cx, ChangeExtent::Part, key, describe)
     }
 
     /// Describes replacing the value at `key` with one that is stored as separate elements.
@@ -93,9 +94,9 @@ impl DescribedChange {
     pub(super) fn full_replacement(
         cx: &mut Context<'_, '_>,
         key: &[u8],
-        packed: Effect<'_>,
-    ) -> DescribedChange {
-        DescribedChange::of(cx, ChangeExtent::Whole, key, |it| it.replace(packed))
+        packed: WriteEffect<'_>,
+    ) -> ChangeCommands {
+        ChangeCommands::of(cx, ChangeExtent::Whole, key, |it| it.replace(packed))
     }
 
     /// Describes renaming the key `from`, which holds `value`, to `to`.
@@ -104,8 +105,8 @@ impl DescribedChange {
         from: &[u8],
         to: &[u8],
         value: &Value,
-    ) -> DescribedChange {
-        DescribedChange::of_keys(cx, from, value, |it| it.rename(to))
+    ) -> ChangeCommands {
+        ChangeCommands::of_keys(cx, from, value, |it| it.rename(to))
     }
 
     /// Describes moving `key`, which holds `value`, to another database.
@@ -114,8 +115,8 @@ impl DescribedChange {
         key: &[u8],
         to: Database,
         value: &Value,
-    ) -> DescribedChange {
-        DescribedChange::of_keys(cx, key, value, |it| it.move_to(to))
+    ) -> ChangeCommands {
+        ChangeCommands::of_keys(cx, key, value, |it| it.move_to(to))
     }
 
     /// Describes copying `value` from the key `from` to a key in any database.
@@ -124,12 +125,12 @@ impl DescribedChange {
         from: &[u8],
         to: (Database, &[u8]),
         value: &Value,
-    ) -> DescribedChange {
+    ) -> ChangeCommands {
         // Redis rejects `COPY` for most module types, so send the whole value instead.
         if is_module(value.tag) {
-            return DescribedChange::UNDESCRIBED;
+            return ChangeCommands::UNDESCRIBED;
         }
-        DescribedChange::of_keys(cx, from, value, |it| it.copy(to))
+        ChangeCommands::of_keys(cx, from, value, |it| it.copy(to))
     }
 
     fn of_keys(
@@ -137,12 +138,12 @@ impl DescribedChange {
         from: &[u8],
         value: &Value,
         describe: impl FnOnce(&mut ChangeDescription<'_>),
-    ) -> DescribedChange {
+    ) -> ChangeCommands {
         // Replicate a small hash as a whole value. The replica's copy may still contain expired
         // fields, and the `HDEL` that removes them would be sent for the old key.
         match value.tag == ValueType::Hash.tag() {
-            true => DescribedChange::UNDESCRIBED,
-            false => DescribedChange::of(cx, ChangeExtent::Keys, from, describe),
+            true => ChangeCommands::UNDESCRIBED,
+            false => ChangeCommands::of(cx, ChangeExtent::Keys, from, describe),
         }
     }
 
@@ -152,30 +153,31 @@ impl DescribedChange {
         reach: ChangeExtent,
         key: &[u8],
         describe: impl FnOnce(&mut ChangeDescription<'_>),
-    ) -> DescribedChange {
+    ) -> ChangeCommands {
         // A nested change is already covered by the description of the enclosing one.
-        if !descriptions_enabled(cx) || cx.access.change.is_some() {
-            return DescribedChange::UNDESCRIBED;
+        if !is_change_capture_enabled(cx) || cx.access.change.is_some() {
+            return ChangeCommands::UNDESCRIBED;
         }
         match ChangeDescription::build(cx, key, describe) {
             // A command that has already written must not fail, so fall back to sending the whole
             // value.
-            Err(_) if cx.access.has_written => DescribedChange::UNDESCRIBED,
-            described => DescribedChange(described.map(|it| it.map(|commands| (reach, commands)))),
+            Err(_) if cx.access.has_written => ChangeCommands::UNDESCRIBED,
+            described => ChangeCommands(described.map(|it| it.map(|commands| (reach, commands)))),
         }
     }
 
     /// Runs `work`, and records this change's commands as the description of all its writes. Fails
     /// without running it if the commands exceeded the client memory budget.
     #[inline]
-    pub fn write<'c, 's, R>(
+    pub fn record_writes<'c, 's, R>(
         self,
         cx: &mut Context<'c, 's>,
         work: impl FnOnce(&mut Context<'c, 's>) -> Result<R, CommandError>,
     ) -> Result<R, CommandError> {
         let described = self.0?;
         if let Some((reach, _)) = described {
-            cx.access.change = Some(OpenChange { reach, first_note: None, is_removal: false });
+            cx.access.change =
+                Some(InProgressChange { reach, first_note: None, is_removal: false });
         }
         let outcome = work(cx);
         if let Some((_, commands)) = described {
@@ -189,7 +191,8 @@ impl DescribedChange {
 /// Finishes the open change and attaches its description to the batch. `commands` is `None` if the
 /// change failed.
 fn end(cx: &mut Context<'_, '_>, commands: Option<EncodedCommands>) {
-    let Some(OpenChange { first_note: Some(first), is_removal, .. }) = cx.access.change.take()
+    let Some(InProgressChange { first_note: Some(first), is_removal, .. }) =
+        cx.access.change.take()
     else {
         return;
     };
@@ -199,7 +202,9 @@ fn end(cx: &mut Context<'_, '_>, commands: Option<EncodedCommands>) {
         Some(_) if is_removal => {}
         Some(commands) => state.attach_replication_commands(keyspace, Some(commands)),
         // The change failed but its writes were not rolled back, so mark them as undescribed.
-        None if state.notes().len() > first => state.attach_replication_commands(keyspace, None),
+        None if state.annotations().len() > first => {
+            state.attach_replication_commands(keyspace, None)
+        }
         None => {}
     }
 }
@@ -207,26 +212,26 @@ fn end(cx: &mut Context<'_, '_>, commands: Option<EncodedCommands>) {
 /// Records that the open change has started writing, and returns its extent. Returns `None` if no
 /// change is open.
 fn begin_write(cx: &mut Context<'_, '_>) -> Option<ChangeExtent> {
-    let notes = cx.queue().notes().len();
+    let notes = cx.queue().annotations().len();
     let change = cx.access.change.as_mut()?;
     change.first_note.get_or_insert(notes);
     Some(change.reach)
 }
 
 /// Generates the replication commands for a write to `key`, unless the change in progress already
-/// covers it. If [such commands are needed](descriptions_enabled), this is called before the record
+/// covers it. If [such commands are needed](is_change_capture_enabled), this is called before the record
 /// is added to the batch.
-pub(super) fn describe_record_write(cx: &mut Context<'_, '_>, key: &[u8], effect: Effect<'_>) {
+pub(super) fn capture_record_write(cx: &mut Context<'_, '_>, key: &[u8], effect: WriteEffect<'_>) {
     let removal = || Some(EncodedCommands::from_command(&cmd("DEL").arg(key)));
     let commands = match (begin_write(cx), effect) {
         (None, effect) => whole(cx, key, effect),
-        (Some(ChangeExtent::Keys), Effect::Remove)
-        | (Some(ChangeExtent::Whole), Effect::Set { .. }) => return,
-        (Some(_), Effect::Remove) => {
+        (Some(ChangeExtent::Keys), WriteEffect::Remove)
+        | (Some(ChangeExtent::Whole), WriteEffect::Set { .. }) => return,
+        (Some(_), WriteEffect::Remove) => {
             cx.access.change.iter_mut().for_each(|change| change.is_removal = true);
             removal()
         }
-        (Some(_), Effect::Set { .. }) => match cx.find(key, |_| ()) {
+        (Some(_), WriteEffect::Set { .. }) => match cx.find(key, |_| ()) {
             Ok(Some(())) => return,
             Ok(None) => removal(),
             Err(_) => None,
@@ -237,26 +242,26 @@ pub(super) fn describe_record_write(cx: &mut Context<'_, '_>, key: &[u8], effect
 }
 
 /// Generates the replication commands for an update to the large collection at `key`, unless the
-/// change in progress already covers it. If [such commands are needed](descriptions_enabled), this
+/// change in progress already covers it. If [such commands are needed](is_change_capture_enabled), this
 /// is called after the elements have changed.
-pub(super) fn describe_element_write(cx: &mut Context<'_, '_>, key: &[u8]) {
+pub(super) fn capture_element_write(cx: &mut Context<'_, '_>, key: &[u8]) {
     if begin_write(cx).is_none() {
         let root = cx.find(key, Value::from_entry).ok().flatten();
         let commands = root.and_then(|root| large_value_commands(cx, key, &root));
         let keyspace = cx.keyspace().number();
         cx.queue().attach_replication_commands(keyspace, commands);
     }
-    cx.queue().mark_elements_described();
+    cx.queue().mark_elements_replicated();
 }
 
 /// Returns the commands that recreate a whole value, or `None` if the value cannot be read.
-fn whole(cx: &mut Context<'_, '_>, key: &[u8], effect: Effect<'_>) -> Option<EncodedCommands> {
+fn whole(cx: &mut Context<'_, '_>, key: &[u8], effect: WriteEffect<'_>) -> Option<EncodedCommands> {
     match effect {
-        Effect::Set { value, tag, expires_at } if is_root(tag) => {
+        WriteEffect::Set { value, tag, expires_at } if is_root(tag) => {
             let expires_at = types::key_deadline(tag, value, expires_at);
             large_value_commands(cx, key, &Value { bytes: value.to_vec(), tag, expires_at })
         }
-        Effect::Set { tag, .. } if tag == ValueType::Hash.tag() => {
+        WriteEffect::Set { tag, .. } if tag == ValueType::Hash.tag() => {
             ChangeDescription::build(cx, key, |it| it.replace_record(effect)).ok()?
         }
         effect => records::overwrite_commands(&cx.data().store, key, effect),
@@ -279,7 +284,7 @@ fn large_value_commands(
         return described.ok()?;
     }
     let packed = cx.collections().pack_large_value(root).ok()?;
-    ChangeDescription::build(cx, key, |it| it.replace(packed.effect())).ok()?
+    ChangeDescription::build(cx, key, |it| it.replace(packed.as_write_effect())).ok()?
 }
 
 /// Returns commands that load only the stored chunks of a module value, if they are shorter than
@@ -290,7 +295,7 @@ fn sparse(cx: &mut Context<'_, '_>, key: &[u8], root: &Value) -> Option<Vec<Comm
     }
     let header = ModuleValueHeader::from_root(&root.bytes)?;
     let mut chunks = Elements::open_parts(cx, CollectionId::from_root(&root.bytes)?, CHUNKS);
-    if !header.prefers_chunk_commands(key, chunks.len().ok()?) {
+    if !header.should_restore_in_chunks(key, chunks.len().ok()?) {
         return None;
     }
     header.restore_commands(key, &chunks.read_all().ok()?)

@@ -8,20 +8,20 @@
 //! Most functions here handle both forms. Commands that need only a few elements use `selection` or
 //! `elements` instead.
 
-use aryavarth::{Effect, EntryRef, UnixMillis};
-use aryavarth_types::elements::{CollectionId, CollectionPart, ElementSink, MAX_REWRITTEN_LENGTH};
+use aryavarth::{EntryRef, UnixMillis, WriteEffect};
+use aryavarth_types::elements::{CollectionId, CollectionPart, ElementSink, MAX_UNSPLIT_LENGTH};
 use aryavarth_types::json::Json;
-use aryavarth_types::json::tree::DocumentTotals;
+use aryavarth_types::json::tree::DocumentCounters;
 use aryavarth_types::module::{self, ModuleValueHeader};
 use aryavarth_types::types::{
-    self, Collection, ScatterOutcome, StoredCollection, ValueType, is_root,
+    self, Collection, StoredCollection, ValueSplitOutcome, ValueType, is_root,
 };
 
-use super::changes::DescribedChange;
+use super::changes::ChangeCommands;
 use super::compact;
 use super::context::{RootFreshness, Value};
 use super::elements::{CollectionRoot, Elements};
-use super::long_string::LongString;
+use super::long_string::ChunkedString;
 use super::split::WriteReason;
 use super::write::{DEL, Event};
 use crate::Context;
@@ -45,7 +45,7 @@ impl From<BlockReadError> for CommandError {
 
 /// The result of looking up a collection: missing, stored in one record, or split into elements.
 #[derive(Debug)]
-pub enum FoundCollection<R> {
+pub enum CollectionLookup<R> {
     Missing,
     Small(R),
     Large(CollectionRoot),
@@ -78,7 +78,7 @@ impl Collections<'_, '_, '_> {
         key: &[u8],
         value_type: ValueType,
         take: impl FnMut(EntryRef<'_>) -> R,
-    ) -> Result<FoundCollection<R>, CommandError> {
+    ) -> Result<CollectionLookup<R>, CommandError> {
         self.find_collection_of_types(key, [value_type], take)
     }
 
@@ -89,7 +89,7 @@ impl Collections<'_, '_, '_> {
         key: &[u8],
         value_types: [ValueType; N],
         mut take: impl FnMut(EntryRef<'_>) -> R,
-    ) -> Result<FoundCollection<R>, CommandError> {
+    ) -> Result<CollectionLookup<R>, CommandError> {
         let mut take = |entry: EntryRef<'_>| {
             if value_types.iter().any(|value_type| entry.tag == value_type.tag()) {
                 return Content::Small(take(entry));
@@ -106,11 +106,11 @@ impl Collections<'_, '_, '_> {
             found = self.cx.look_up(key, &mut take)?;
         }
         match found {
-            None => Ok(FoundCollection::Missing),
-            Some(Content::Small(taken)) => Ok(FoundCollection::Small(taken)),
+            None => Ok(CollectionLookup::Missing),
+            Some(Content::Small(taken)) => Ok(CollectionLookup::Small(taken)),
             Some(Content::Root(Some(root))) => {
                 self.cx.access.has_found_collection = true;
-                Ok(FoundCollection::Large(root))
+                Ok(CollectionLookup::Large(root))
             }
             Some(Content::Root(None)) => Err(MALFORMED),
             Some(Content::OtherType) => Err(CommandError::WrongType),
@@ -121,7 +121,7 @@ impl Collections<'_, '_, '_> {
     pub(in crate::handles) fn find_decoded<C: Collection>(
         &mut self,
         key: &[u8],
-    ) -> Result<FoundCollection<StoredCollection<C>>, CommandError> {
+    ) -> Result<CollectionLookup<StoredCollection<C>>, CommandError> {
         let found = self.cx.with_memory_meter(|cx, memory| {
             cx.collections().find_collection(key, C::TYPE, |entry| {
                 memory
@@ -130,15 +130,15 @@ impl Collections<'_, '_, '_> {
             })
         })?;
         Ok(match found {
-            FoundCollection::Missing => FoundCollection::Missing,
-            FoundCollection::Small(None) => return Err(NO_MEMORY),
-            FoundCollection::Small(Some((value, expires_at))) => {
-                FoundCollection::Small(StoredCollection {
+            CollectionLookup::Missing => CollectionLookup::Missing,
+            CollectionLookup::Small(None) => return Err(NO_MEMORY),
+            CollectionLookup::Small(Some((value, expires_at))) => {
+                CollectionLookup::Small(StoredCollection {
                     value: value.ok_or(MALFORMED)?,
                     expires_at,
                 })
             }
-            FoundCollection::Large(root) => FoundCollection::Large(root),
+            CollectionLookup::Large(root) => CollectionLookup::Large(root),
         })
     }
 
@@ -150,9 +150,9 @@ impl Collections<'_, '_, '_> {
         count: impl Fn(&[u8]) -> usize,
     ) -> Result<usize, CommandError> {
         match self.find_collection(key, C::TYPE, |entry| count(entry.value))? {
-            FoundCollection::Missing => Ok(0),
-            FoundCollection::Small(count) => Ok(count),
-            FoundCollection::Large(CollectionRoot { id, .. }) => {
+            CollectionLookup::Missing => Ok(0),
+            CollectionLookup::Small(count) => Ok(count),
+            CollectionLookup::Large(CollectionRoot { id, .. }) => {
                 Ok(Elements::open::<C>(self.cx, id).len()? as usize)
             }
         }
@@ -208,11 +208,11 @@ impl Collections<'_, '_, '_> {
         let header = ModuleValueHeader::from_root(&value.bytes).ok_or(MALFORMED)?;
         // Budget for the full length, even if few chunks are stored. There will be three copies:
         // the packed value, the unpacked value and the payload.
-        self.cx.work_budget().expect_bytes(header.body_length)?;
+        self.cx.work_budget().declare_bytes_to_copy(header.body_length)?;
         if !self.cx.access.memory.reserve(3 * header.body_length) {
             return Err(NO_MEMORY);
         }
-        if let Some((id, totals)) = DocumentTotals::from_record(value.tag, &value.bytes) {
+        if let Some((id, totals)) = DocumentCounters::from_record(value.tag, &value.bytes) {
             let bytes = Json::encode_record(&super::document::assemble_text(self.cx, id, totals)?);
             return Ok(Value { bytes, tag: root.value_type.tag(), expires_at: root.expires_at });
         }
@@ -227,10 +227,10 @@ impl Collections<'_, '_, '_> {
     ) -> Result<Value, CommandError> {
         let CollectionRoot { value_type, id, expires_at, .. } = root;
         if value_type == ValueType::String {
-            let bytes = LongString::open(self.cx, id)?.read(self.cx, &(0..usize::MAX))?;
+            let bytes = ChunkedString::open(self.cx, id)?.read(self.cx, &(0..usize::MAX))?;
             return Ok(Value { bytes, tag: value_type.tag(), expires_at });
         }
-        let parts = types::main_parts(value_type).ok_or(MALFORMED)?;
+        let parts = types::primary_part_range(value_type).ok_or(MALFORMED)?;
         if let Some(compact) = root.compact {
             let all = compact::copy_with_insertion_order(
                 &Elements::open_parts(self.cx, id, parts).read_into_buffer()?,
@@ -241,14 +241,14 @@ impl Collections<'_, '_, '_> {
         let elements = Elements::open_parts(self.cx, id, parts).read_all()?;
         self.cx
             .work_budget()
-            .expect_bytes(elements.iter().map(|element| element.value.len()).sum())?;
+            .declare_bytes_to_copy(elements.iter().map(|element| element.value.len()).sum())?;
         let bytes = types::pack_elements(value_type, &mut elements.into_iter()).ok_or(MALFORMED)?;
         Ok(Value { bytes, tag: value_type.tag(), expires_at })
     }
 
     /// Like [`open_for_read`](Context::open_for_read), but passes a large collection to `take` as a
     /// single packed value.
-    pub(crate) fn read_whole<R>(
+    pub(crate) fn read_whole_value<R>(
         &mut self,
         key: &[u8],
         mut take: impl FnMut(EntryRef<'_>) -> R,
@@ -318,14 +318,15 @@ impl Collections<'_, '_, '_> {
         occasion: WriteReason,
         events: &[Event],
     ) -> CommandResult {
-        let mut bytes = Vec::with_capacity(MAX_REWRITTEN_LENGTH);
+        let mut bytes = Vec::with_capacity(MAX_UNSPLIT_LENGTH);
         value.encode(&mut bytes);
-        let mut scatter = |put: &mut ElementSink<'_>| ScatterOutcome::from_collection(value, put);
+        let mut scatter =
+            |put: &mut ElementSink<'_>| ValueSplitOutcome::from_collection(value, put);
         match self.split_value(key, C::TYPE, (bytes.len(), occasion), &mut scatter)? {
             Some(root) => {
-                let packed = Effect::Set { value: &bytes, tag: C::TYPE.tag(), expires_at };
-                DescribedChange::full_replacement(self.cx, key, packed)
-                    .write(self.cx, |cx| cx.put(key, &Value { expires_at, ..root }, events))
+                let packed = WriteEffect::Set { value: &bytes, tag: C::TYPE.tag(), expires_at };
+                ChangeCommands::full_replacement(self.cx, key, packed)
+                    .record_writes(self.cx, |cx| cx.put(key, &Value { expires_at, ..root }, events))
             }
             None => self.cx.put(key, &Value { bytes, tag: C::TYPE.tag(), expires_at }, events),
         }
@@ -343,7 +344,7 @@ impl Collections<'_, '_, '_> {
         if Elements::open::<C>(self.cx, id).is_empty()? {
             let state = self.cx.queue();
             state.stage_element(&id.element_key(CollectionPart::Owner, &[]), None);
-            state.drop_summary(id);
+            state.invalidate_summary(id);
             self.cx.remove_with_events(key, &[event, DEL]);
         } else {
             self.cx.publish_element_change(key, id, event);

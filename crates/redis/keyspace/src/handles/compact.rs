@@ -31,7 +31,7 @@ impl Collections<'_, '_, '_> {
     ) -> Result<C, CommandError> {
         let mut elements = Elements::open::<C>(self.cx, root.id);
         let Some(compact) = root.compact else { return elements.load_all() };
-        let value = C::gather(&mut CompactState::sorted(copy_with_insertion_order(
+        let value = C::gather(&mut CompactState::sort_in_redis_order(copy_with_insertion_order(
             &elements.read_into_buffer()?,
         )));
         Ok(value.ok_or(MALFORMED)?.into_compact(compact.encoding))
@@ -39,7 +39,7 @@ impl Collections<'_, '_, '_> {
 
     /// Calls `take` with the unexpired names and values of a compact hash or set, in the order that
     /// Redis would return them.
-    pub(super) fn with_elements_in_redis_order<C: NamedCollection, R>(
+    pub(super) fn with_ordered_elements<C: NamedCollection, R>(
         &mut self,
         root: CollectionRoot,
         take: impl FnOnce(&[(&[u8], &[u8])]) -> R,
@@ -56,9 +56,9 @@ impl Collections<'_, '_, '_> {
                 arrived.push(u32::from(copied.insertion_order().0) << 16 | number);
                 continue;
             }
-            let element = copied.with_key(&mut key);
+            let element = copied.assemble_key_and_value(&mut key);
             let value = match element
-                .is_in(CollectionPart::Expiring)
+                .belongs_to_part(CollectionPart::Expiring)
                 .then(|| split_deadline(copied.value()))
             {
                 None => copied.value(),
@@ -85,7 +85,7 @@ impl Collections<'_, '_, '_> {
 
     /// Like `Context::read`, but if Redis might use a compact encoding for a large collection,
     /// passes `take` the whole collection instead of just its metadata.
-    pub(super) fn read_compact<R>(
+    pub(super) fn read_whole_if_compact<R>(
         &mut self,
         key: &[u8],
         mut take: impl FnMut(EntryRef<'_>) -> R,
@@ -111,7 +111,7 @@ impl Collections<'_, '_, '_> {
         if root.value_type != ValueType::List || list.len()? > MAX_LISTPACK as u64 / 2 {
             return Ok(false);
         }
-        let mut walk = list.walk_all();
+        let mut walk = list.full_scan_cursor();
         let mut bytes = 0;
         while bytes <= MAX_SAVING * MAX_LISTPACK
             && let Some(item) = walk.next(&mut list)?
@@ -123,14 +123,14 @@ impl Collections<'_, '_, '_> {
 
     /// Computes the collection's compact encoding state after `difference` is applied, and assigns
     /// an insertion order to the new elements.
-    pub(super) fn compact_state_after<C: NamedCollection>(
+    pub(super) fn next_compact_encoding_state<C: NamedCollection>(
         &mut self,
         root: CollectionRoot,
         difference: &mut ElementDiff<'_>,
     ) -> Result<Option<CompactState>, CommandError> {
         let set = difference.upserts().filter(|((part, _), _)| [C::MAIN, C::LAST].contains(part));
         let mut compact = set.fold(root.compact, |it, ((part, suffix), value)| {
-            it?.after_setting(part, suffix, value)
+            it?.state_after_insert(part, suffix, value)
         });
         let growth = difference.element_count_delta(&[C::MAIN, C::LAST]);
         if let Some(CompactState { encoding, .. }) = compact.filter(|_| growth > 0) {

@@ -23,13 +23,16 @@ impl Context<'_, '_> {
             return handler(self);
         }
         contain_panic(self.spec.full_name, || handler(self))
-            .unwrap_or_else(|Panicked| self.recover(Panicked.into()))
+            .unwrap_or_else(|Panicked| self.discard_failed_command(Panicked.into()))
     }
 
     /// Discards a failed command's partial work, and returns an error that rolls back the enclosing
     /// script or transaction.
     #[cold]
-    pub(super) fn recover(&mut self, error: crate::error::CommandError) -> CommandResult {
+    pub(super) fn discard_failed_command(
+        &mut self,
+        error: crate::error::CommandError,
+    ) -> CommandResult {
         if self.mode == CommandMode::Single {
             self.access.undo_writes();
         }
@@ -38,6 +41,6 @@ impl Context<'_, '_> {
         (self.call.depends, self.call.deferred) = (None, None);
         (self.access.change, self.access.refused_write) = (None, None);
         self.access.is_torn = false;
-        Err(if error.rolls_back_request() { error } else { error.into_limit() })
+        Err(if error.rolls_back_request() { error } else { error.into_limit_error() })
     }
 }

@@ -13,7 +13,7 @@
 use std::time::Duration;
 
 use aryavarth::{
-    Effect, EntryRef, Keyspace, KeyspaceNumber, Operation, Sequence, UnixMillis, ValueTag,
+    EntryRef, Keyspace, KeyspaceNumber, Operation, Sequence, UnixMillis, ValueTag, WriteEffect,
 };
 use aryavarth_acl::spec::CommandSpec;
 use aryavarth_resp::{Args, Reply};
@@ -26,11 +26,11 @@ use aryavarth_write_path::{BatchError, BatchId, QueueId, QueueIds, QueueState};
 use super::awaited_keys::AwaitedKeys;
 use super::batch_limits::BatchLimits;
 use super::collections::Collections;
-use super::copies::SHORT_REQUEST;
+use super::copies::MAX_SMALL_REQUEST_BYTES;
 use super::hash::HashHandle;
 use super::key::KeyHandle;
 use super::list::ListHandle;
-use super::selection::Selections;
+use super::selection::PartialCollections;
 use super::set::SetHandle;
 use super::sorted_set::SortedSetHandle;
 use super::stream::StreamHandle;
@@ -40,8 +40,8 @@ use super::work::WorkBudget;
 use crate::error::{CommandError, CommandResult, LEADERSHIP_LOST, RestartReason};
 use crate::eviction::AccessTrackingMode;
 use crate::handles::access::{DataAccess, ReadSource};
-use crate::scope::{KeyScope, NEEDS_ALL_SHARDS, ReadFrom, key_with_slot_of};
-use crate::{Caller, Data};
+use crate::scope::{KeyScope, NEEDS_ALL_SHARDS, ReadPreference, routing_key_for_pattern};
+use crate::{CallerState, Data};
 
 /// Minimum size in bytes at which a value is processed off the worker thread.
 pub(crate) const LARGE_VALUE_BYTES: usize = 4 << 20;
@@ -68,8 +68,8 @@ impl Value {
         EntryRef { keyspace, key, value: bytes, tag, version: Sequence(0), expires_at }
     }
 
-    pub fn effect(&self) -> Effect<'_> {
-        Effect::Set { value: &self.bytes, tag: self.tag, expires_at: self.expires_at }
+    pub fn as_write_effect(&self) -> WriteEffect<'_> {
+        WriteEffect::Set { value: &self.bytes, tag: self.tag, expires_at: self.expires_at }
     }
 }
 
@@ -153,8 +153,8 @@ impl CallState {
 
     /// Holds the reply until `batch`, which must belong to the command's queue, has committed.
     #[inline]
-    pub fn depend_on(&mut self, batch: BatchId) {
-        self.depends = Some(self.depends.map_or(batch, |other| other.later(batch)));
+    pub fn add_commit_dependency(&mut self, batch: BatchId) {
+        self.depends = Some(self.depends.map_or(batch, |other| other.newest(batch)));
     }
 }
 
@@ -164,7 +164,7 @@ impl CallState {
 pub struct Context<'c, 's> {
     pub(crate) access: &'c mut DataAccess<'s>,
     pub(crate) call: &'c mut CallState,
-    pub caller: Caller<'c>,
+    pub caller: CallerState<'c>,
     pub spec: &'static CommandSpec,
     pub mode: CommandMode,
 }
@@ -202,7 +202,7 @@ impl<'c, 's> Context<'c, 's> {
 
     /// Opens a value of a module type. Returns its state, or `None` if the key does not exist, and
     /// a handle for modifying it.
-    pub fn value<'h, T: DataType>(
+    pub fn open_module_value<'h, T: DataType>(
         &'h mut self,
         key: &'h [u8],
     ) -> Result<(Option<T>, ModuleValueHandle<'h, 'c, 's, T>), CommandError> {
@@ -210,7 +210,7 @@ impl<'c, 's> Context<'c, 's> {
     }
 
     #[inline]
-    pub fn limits(&mut self) -> BatchLimits<'_, 'c, 's> {
+    pub fn batch_limits(&mut self) -> BatchLimits<'_, 'c, 's> {
         BatchLimits { cx: self }
     }
 
@@ -225,8 +225,8 @@ impl<'c, 's> Context<'c, 's> {
     }
 
     #[inline]
-    pub(super) fn selections(&mut self) -> Selections<'_, 'c, 's> {
-        Selections { cx: self }
+    pub(super) fn partial_collections(&mut self) -> PartialCollections<'_, 'c, 's> {
+        PartialCollections { cx: self }
     }
 }
 
@@ -235,7 +235,7 @@ impl<'c, 's> Context<'c, 's> {
     pub fn new(
         access: &'c mut DataAccess<'s>,
         call: &'c mut CallState,
-        caller: Caller<'c>,
+        caller: CallerState<'c>,
         spec: &'static CommandSpec,
         mode: CommandMode,
     ) -> Context<'c, 's> {
@@ -248,11 +248,11 @@ impl<'c, 's> Context<'c, 's> {
     /// # Errors
     /// Fails if the copies of a long request would exceed the client memory budget.
     #[inline]
-    pub fn begin(&mut self, args: Args<'_>) -> CommandResult {
+    pub fn begin_command(&mut self, args: Args<'_>) -> CommandResult {
         self.access.refused_write = None;
         self.access.editor.invalidate_cache();
         self.access.memory.restart();
-        match self.spec.may_write() && args.total_bytes() > SHORT_REQUEST {
+        match self.spec.may_write() && args.total_bytes() > MAX_SMALL_REQUEST_BYTES {
             true => self.charge_request(args),
             false => Ok(()),
         }
@@ -261,10 +261,10 @@ impl<'c, 's> Context<'c, 's> {
     /// Returns the handler's `result`, or an error if one of the command's writes was rejected and
     /// skipped.
     #[inline]
-    pub fn finish(&mut self, result: CommandResult) -> CommandResult {
+    pub fn finish_command(&mut self, result: CommandResult) -> CommandResult {
         match self.access.refused_write.take() {
             None => result,
-            Some(error) if self.access.is_torn => self.recover(error),
+            Some(error) if self.access.is_torn => self.discard_failed_command(error),
             Some(error) => Err(error),
         }
     }
@@ -293,36 +293,36 @@ impl<'c, 's> Context<'c, 's> {
     /// # Errors
     /// Fails inside a transaction or script if the client expects to see the keys of all shards.
     pub fn key_scope(&self) -> Result<KeyScope, CommandError> {
-        self.scope_of_pattern(b"*")
+        self.key_scope_for_pattern(b"*")
     }
 
     /// Like [`key_scope`](Context::key_scope), but for the keys that match `pattern`. A script may
     /// list keys if the pattern is confined to its own shard, such as `{queue}:*`.
-    pub fn scope_of_pattern(&self, pattern: &[u8]) -> Result<KeyScope, CommandError> {
+    pub fn key_scope_for_pattern(&self, pattern: &[u8]) -> Result<KeyScope, CommandError> {
         let flags = self.caller.flags;
         let scope = flags
-            .limited_scope()
+            .restricted_scope()
             .cloned()
             .unwrap_or_else(|| KeyScope::for_reads(self.data(), *self.caller.reads));
         let is_here = |key: &[u8]| {
-            scope.contains(key) && self.data().write_queues.queue_of(key) == self.call.queue_id
+            scope.contains(key) && self.data().write_queues.queue_for_key(key) == self.call.queue_id
         };
         if self.mode == CommandMode::Transaction
             && !self.caller.sender.is_trusted()
-            && flags.expects_all_shards(self.data())
-            && !key_with_slot_of(pattern).is_some_and(is_here)
+            && flags.expects_single_server_view(self.data())
+            && !routing_key_for_pattern(pattern).is_some_and(is_here)
         {
             return Err(NEEDS_ALL_SHARDS);
         }
         // This node's leader lease on a shard may have expired since the command was routed. The
         // scope would then exclude that shard, and the command would silently miss its keys.
-        let covers_led_shards = flags.limited_scope().is_none()
-            && *self.caller.reads == ReadFrom::Leader
+        let covers_led_shards = flags.restricted_scope().is_none()
+            && *self.caller.reads == ReadPreference::Leader
             && !self.caller.sender.is_trusted()
-            && !key_with_slot_of(pattern).is_some_and(is_here);
+            && !routing_key_for_pattern(pattern).is_some_and(is_here);
         if covers_led_shards
             && (KeyScope::leads_unavailable_shard(self.data())
-                || KeyScope::led_shards(self.data()) != scope)
+                || KeyScope::leader_shards(self.data()) != scope)
         {
             return Err(LEADERSHIP_LOST);
         }
@@ -350,7 +350,7 @@ impl<'c, 's> Context<'c, 's> {
     }
 
     /// Runs `work` with `database` selected, and then restores the previous selection.
-    pub fn in_database<R>(&mut self, database: Database, work: impl FnOnce(&mut Self) -> R) -> R {
+    pub fn with_database<R>(&mut self, database: Database, work: impl FnOnce(&mut Self) -> R) -> R {
         let before = self.access.database;
         self.access.select(database);
         let done = work(self);
@@ -366,7 +366,7 @@ impl<'c, 's> Context<'c, 's> {
 
     /// Returns the timestamp from which relative expiration times are measured.
     pub fn ttl_base_time(&self) -> CurrentTime {
-        let time = i64::try_from(self.access.reader.ttl_start().0).unwrap_or(i64::MAX);
+        let time = i64::try_from(self.access.reader.ttl_base_time().0).unwrap_or(i64::MAX);
         CurrentTime { time, deviation: self.data().store.clock().wall_time_offset() }
     }
 
@@ -374,20 +374,20 @@ impl<'c, 's> Context<'c, 's> {
     /// ends, or the command locks another queue.
     #[inline]
     pub(crate) fn queue(&mut self) -> &mut QueueState {
-        self.access.queue(self.call.queue_id)
+        self.access.lock_queue(self.call.queue_id)
     }
 
     /// Holds the reply until `batch`, which must belong to the command's queue, has committed.
     #[inline]
-    pub fn depend_on(&mut self, batch: BatchId) {
-        self.call.depend_on(batch);
+    pub fn add_commit_dependency(&mut self, batch: BatchId) {
+        self.call.add_commit_dependency(batch);
     }
 
     /// Switches to the write queue of a key that the command's key specifications do not declare. A
     /// transaction keeps its own queue, and sees only committed writes in the others.
-    pub fn switch_to_queue_of(&mut self, key: &[u8]) {
+    pub fn switch_to_key_queue(&mut self, key: &[u8]) {
         if self.mode == CommandMode::Single {
-            self.call.queue_id = self.access.data.write_queues.queue_of(key);
+            self.call.queue_id = self.access.data.write_queues.queue_for_key(key);
         }
     }
 
@@ -396,37 +396,40 @@ impl<'c, 's> Context<'c, 's> {
     fn queue_ids(&self) -> QueueIds {
         match self.mode {
             CommandMode::Single => self.access.data.write_queues.queue_ids(),
-            CommandMode::Transaction => QueueIds::only(self.call.queue_id),
+            CommandMode::Transaction => QueueIds::single(self.call.queue_id),
         }
     }
 
     /// Returns whether the uncommitted writes that this command must see may span several queues.
-    pub fn spans_several_queues(&self) -> bool {
+    pub fn spans_multiple_queues(&self) -> bool {
         self.mode == CommandMode::Single
-            && self.sees_uncommitted()
+            && self.sees_uncommitted_writes()
             && self.access.data.write_queues.has_multiple_queues()
     }
 
     /// Returns whether all writes in the command's queues have been committed.
     pub fn all_writes_committed(&mut self) -> bool {
-        self.queue_ids().all(|queue_id| self.access.queue(queue_id).is_quiescent())
+        self.queue_ids().all(|queue_id| self.access.lock_queue(queue_id).is_quiescent())
     }
 
     /// Returns the number of keys on which clients are blocked.
-    pub fn awaited_key_count(&mut self) -> usize {
-        self.queue_ids().map(|queue_id| self.access.queue(queue_id).waiters().key_count()).sum()
+    pub fn blocking_key_count(&mut self) -> usize {
+        self.queue_ids()
+            .map(|queue_id| self.access.lock_queue(queue_id).waiters().key_count())
+            .sum()
     }
 
     /// Returns the number of streams on which a consumer group waits.
-    pub fn keys_awaited_by_groups(&mut self) -> usize {
+    pub fn count_streams_with_blocked_groups(&mut self) -> usize {
         self.queue_ids()
-            .map(|queue_id| self.access.queue(queue_id).waiters().group_key_count())
+            .map(|queue_id| self.access.lock_queue(queue_id).waiters().group_read_key_count())
             .sum()
     }
 
     /// Returns the error that a command adding data would currently get, if any.
-    pub fn write_rejection(&mut self) -> Option<BatchError> {
-        self.queue_ids().find_map(|queue_id| self.access.queue(queue_id).growth_error())
+    pub fn write_rejection_reason(&mut self) -> Option<BatchError> {
+        self.queue_ids()
+            .find_map(|queue_id| self.access.lock_queue(queue_id).write_admission_error())
     }
 
     /// Makes the command see uncommitted writes from now on, so that it gets a consistent view of
@@ -449,11 +452,11 @@ impl<'c, 's> Context<'c, 's> {
         if self.access.source == ReadSource::Follower && self.access.snapshot.is_none() {
             return Err(RestartReason::RecordsLock.into());
         }
-        let is_current = self.sees_uncommitted() || self.was_locked_and_unchanged(key);
+        let is_current = self.sees_uncommitted_writes() || self.was_locked_and_unchanged(key);
         let root = if is_current { RootFreshness::Current } else { RootFreshness::Outdated };
         self.enable_uncommitted_reads();
         if let ReadSource::Leader(term) = self.access.source
-            && !self.queue().is_in_term(term)
+            && !self.queue().is_ready_for_term(term)
         {
             self.queue().clear_summaries();
         }
@@ -467,7 +470,7 @@ impl<'c, 's> Context<'c, 's> {
         let queue_id = self.call.queue_id;
         let keyspace = self.access.keyspace.number();
         let locked = self.access.locked_queue().filter(|state| state.queue_id() == queue_id);
-        locked.is_some_and(|state| state.find_uncommitted(keyspace, key).is_none())
+        locked.is_some_and(|state| state.find_uncommitted_write(keyspace, key).is_none())
     }
 
     // --- Uncommitted writes ---
@@ -475,26 +478,26 @@ impl<'c, 's> Context<'c, 's> {
     /// Returns whether the command sees uncommitted writes. It does not while it holds a follower's
     /// records lock, because any queued writes there are from an earlier term.
     #[inline]
-    pub fn sees_uncommitted(&self) -> bool {
+    pub fn sees_uncommitted_writes(&self) -> bool {
         self.call.visibility == Visibility::Uncommitted && self.access.records_lock.is_none()
     }
 
     /// Calls `show` for each uncommitted operation on the command's database, oldest first, and
     /// holds the reply until the queue's writes commit. With
-    /// [several queues](Context::spans_several_queues), wait for the commits instead of calling
+    /// [several queues](Context::spans_multiple_queues), wait for the commits instead of calling
     /// this.
-    pub fn for_each_uncommitted(&mut self, mut show: impl FnMut(Operation<'_>)) {
-        debug_assert!(!self.spans_several_queues(), "a reply depends on batches of one queue");
+    pub fn for_each_uncommitted_write(&mut self, mut show: impl FnMut(Operation<'_>)) {
+        debug_assert!(!self.spans_multiple_queues(), "a reply depends on batches of one queue");
         let keyspace = self.access.keyspace.number();
         let state = self.queue();
-        let newest = state.newest_uncommitted();
-        state.for_each_uncommitted(|operation| {
+        let newest = state.newest_uncommitted_batch();
+        state.for_each_uncommitted_write(|operation| {
             if operation.keyspace == keyspace {
                 show(operation);
             }
         });
         if let Some(newest) = newest {
-            self.depend_on(newest);
+            self.add_commit_dependency(newest);
         }
     }
 
@@ -505,7 +508,7 @@ impl<'c, 's> Context<'c, 's> {
         let queue_ids = self.queue_ids();
         let flush = |state: &mut QueueState| {
             state.flush();
-            state.newest_uncommitted()
+            state.newest_uncommitted_batch()
         };
         queue_ids
             .filter_map(|queue_id| self.access.with_queue_for_proposal(queue_id, flush))

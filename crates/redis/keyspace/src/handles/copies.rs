@@ -19,18 +19,18 @@ use super::changes;
 use super::context::Value;
 use crate::Context;
 use crate::error::{CommandError, CommandResult, NO_MEMORY};
-use crate::memory::MeteredMemory;
+use crate::memory::MemoryMeter;
 
 /// Size in bytes above which the copies of a write are charged to the client memory budget.
-pub const LONG_WRITE: usize = 1 << 20;
+pub const LARGE_WRITE_BYTES: usize = 1 << 20;
 /// Maximum length in bytes of a request whose copies fit into the free memory allowance of each
 /// command.
-pub(super) const SHORT_REQUEST: usize = 64 << 10;
+pub(super) const MAX_SMALL_REQUEST_BYTES: usize = 64 << 10;
 /// Memory overhead of an element or argument in addition to its contents, in bytes.
 pub const ITEM_MEMORY_OVERHEAD: usize = 64;
 /// Number of copies of a write that are charged to the memory budget. Further copies exist for only
 /// one batch at a time.
-pub(crate) const COPIES: usize = 2;
+pub(crate) const CHARGED_COPIES_PER_WRITE: usize = 2;
 
 impl<'s> Context<'_, 's> {
     /// Fails if the command has allocated more than the remaining client memory budget.
@@ -45,7 +45,7 @@ impl<'s> Context<'_, 's> {
     #[inline]
     pub(super) fn check_element_memory(&mut self) -> CommandResult {
         let used = self.access.memory.used_bytes();
-        if used > SHORT_REQUEST && self.spec.may_write() && !self.access.has_written {
+        if used > MAX_SMALL_REQUEST_BYTES && self.spec.may_write() && !self.access.has_written {
             return self.charge_write(used);
         }
         self.check_memory()
@@ -65,7 +65,7 @@ impl<'s> Context<'_, 's> {
     }
 
     #[inline]
-    fn admit(&mut self, take: impl FnOnce(&mut MeteredMemory<'s>) -> bool) -> CommandResult {
+    fn admit(&mut self, take: impl FnOnce(&mut MemoryMeter<'s>) -> bool) -> CommandResult {
         let memory = &mut self.access.memory;
         let fits = if self.access.has_written { memory.without_limit(take) } else { take(memory) };
         if fits { Ok(()) } else { Err(NO_MEMORY) }
@@ -75,7 +75,7 @@ impl<'s> Context<'_, 's> {
     #[inline]
     pub(super) fn with_memory_meter<R>(
         &mut self,
-        work: impl FnOnce(&mut Self, &mut MeteredMemory<'s>) -> R,
+        work: impl FnOnce(&mut Self, &mut MemoryMeter<'s>) -> R,
     ) -> R {
         let mut memory = self.access.memory.split_off();
         let done = match self.access.has_written {
@@ -91,7 +91,9 @@ impl<'s> Context<'_, 's> {
             // With an explicit limit, charge only one copy, so that any value a client could send
             // can also be renamed or given a deadline.
             Some(_) => 1,
-            None => COPIES + usize::from(changes::descriptions_enabled(self)),
+            None => {
+                CHARGED_COPIES_PER_WRITE + usize::from(changes::is_change_capture_enabled(self))
+            }
         }
     }
 
@@ -104,7 +106,11 @@ impl<'s> Context<'_, 's> {
             // Allow twice the size, because the measured buffers may be only half full.
             self.access.memory.raise_allowance(2 * argument_copy_bytes(args));
         }
-        if args.total_bytes() > LONG_WRITE { self.charge_write(args.total_bytes()) } else { Ok(()) }
+        if args.total_bytes() > LARGE_WRITE_BYTES {
+            self.charge_write(args.total_bytes())
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -114,9 +120,9 @@ pub fn argument_copy_bytes(args: Args<'_>) -> usize {
 }
 
 /// Copies a value, or fails if that would exceed the command's memory budget.
-pub(super) fn copy(
+pub(super) fn copy_within_budget(
     entry: EntryRef<'_>,
-    memory: &mut MeteredMemory<'_>,
+    memory: &mut MemoryMeter<'_>,
 ) -> Result<Value, CommandError> {
     memory.reserve(entry.value.len()).then(|| Value::from_entry(entry)).ok_or(NO_MEMORY)
 }

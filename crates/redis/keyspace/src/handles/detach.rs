@@ -8,8 +8,8 @@ use std::sync::atomic::Ordering::Relaxed;
 use aryavarth::limits::MAX_KEY_LENGTH;
 use aryavarth::{UnixMillis, ValueTag};
 use aryavarth_types::chunks::EXTENT;
-use aryavarth_types::elements::{ElementSink, ElementSplitStatus, MAX_REWRITTEN_LENGTH};
-use aryavarth_types::types::{self, ScatterOutcome, ValueType, is_root};
+use aryavarth_types::elements::{ElementSink, ElementSplitStatus, MAX_UNSPLIT_LENGTH};
+use aryavarth_types::types::{self, ValueSplitOutcome, ValueType, is_root};
 
 use super::collections::Collections;
 use super::context::Value;
@@ -35,7 +35,7 @@ impl Collections<'_, '_, '_> {
         // Keep a small hash with expiring fields intact, because its record is used to tell
         // replicas which fields have expired.
         let has_field_deadlines = || !types::field_deadlines(tag, bytes, UnixMillis(0)).is_empty();
-        if bytes.len() <= MAX_REWRITTEN_LENGTH || is_root(tag) || has_field_deadlines() {
+        if bytes.len() <= MAX_UNSPLIT_LENGTH || is_root(tag) || has_field_deadlines() {
             return Ok(value);
         }
         let data = self.cx.data();
@@ -46,7 +46,7 @@ impl Collections<'_, '_, '_> {
         if (bytes.len() < EXTENT && !is_its_turn()) || data.is_index_full() {
             return Ok(value);
         }
-        self.cx.limits().check(key, bytes.len())?;
+        self.cx.batch_limits().check_write(key, bytes.len())?;
         let root = match tag {
             ValueTag::PLAIN => self.detach_string(key, bytes)?,
             _ => self.detach_elements(key, tag, bytes)?,
@@ -59,7 +59,7 @@ impl Collections<'_, '_, '_> {
         // key, and the removal of the old key.
         let records = bytes.len().div_ceil(EXTENT) + 3;
         let keys = 3 * MAX_KEY_LENGTH;
-        let fits = self.cx.limits().has_room_for_elements(records, bytes.len() + keys)?;
+        let fits = self.cx.batch_limits().has_room_for_elements(records, bytes.len() + keys)?;
         // Store all-zero extents too, so that the value's size for `maxmemory` does not change.
         let extents = (0..).step_by(EXTENT).zip(bytes.chunks(EXTENT));
         Ok(fits.then(|| stage_string(self.cx, key, extents)))
@@ -74,7 +74,7 @@ impl Collections<'_, '_, '_> {
         let Some(value_type) = ValueType::from_record(tag, bytes) else { return Ok(None) };
         let mut scatter = |put: &mut ElementSink<'_>| {
             types::split_into_elements(tag, bytes, put)
-                .unwrap_or(ScatterOutcome::new(ElementSplitStatus::No, None))
+                .unwrap_or(ValueSplitOutcome::new(ElementSplitStatus::No, None))
         };
         self.split_value(key, value_type, (bytes.len(), WriteReason::Change), &mut scatter)
     }

@@ -12,7 +12,7 @@ use aryavarth_types::types::Collection;
 
 use super::batch_limits::ELEMENT_OVERHEAD;
 use super::elements::Elements;
-use super::selection::Selections;
+use super::selection::PartialCollections;
 use crate::blocks::ElementUpdate as ElementChange;
 use crate::error::{CommandError, CommandResult};
 
@@ -117,13 +117,13 @@ impl<'e> ElementDiff<'e> {
 
     /// Returns the length of a single value that would take as much room in a batch as these
     /// changes.
-    pub fn equivalent_value_len(&self) -> usize {
+    pub fn estimated_write_bytes(&self) -> usize {
         let (changes, bytes) = self.size();
         bytes + (changes + 2) * ELEMENT_OVERHEAD as usize
     }
 }
 
-impl Selections<'_, '_, '_> {
+impl PartialCollections<'_, '_, '_> {
     /// Returns whether all changes in `difference` fit into one batch.
     pub(in crate::handles) fn has_room_for_difference(
         &mut self,
@@ -140,7 +140,7 @@ impl Selections<'_, '_, '_> {
         // Also allow for the collection's two metadata records (root and owner), both of which
         // contain the key.
         Ok(changes == 0
-            || self.cx.limits().has_room_for_elements(changes + 2, bytes + 2 * key.len())?)
+            || self.cx.batch_limits().has_room_for_elements(changes + 2, bytes + 2 * key.len())?)
     }
 
     /// Writes the changed elements of the large collection at `key`.
@@ -154,7 +154,7 @@ impl Selections<'_, '_, '_> {
         if changes == 0 {
             return Ok(());
         }
-        self.cx.limits().check_elements(changes + 2, bytes + key.len())?;
+        self.cx.batch_limits().check_elements(changes + 2, bytes + key.len())?;
         let mut elements = Elements::open::<C>(self.cx, id);
         for Change { place: (part, suffix), old, new, number } in &difference.changes {
             match (old, new) {

@@ -11,9 +11,10 @@ use aryavarth::UnixMillis;
 use aryavarth_resp::cmd;
 use aryavarth_settings::KeyEvents;
 use aryavarth_topology::Slot;
-use aryavarth_types::elements::{CollectionId, MAX_REWRITTEN_LENGTH, MIN_SPLIT_LENGTH};
+use aryavarth_types::elements::{CollectionId, MAX_UNSPLIT_LENGTH, MIN_SPLIT_LENGTH};
 use aryavarth_types::json::tree::{
-    self, Container, DocumentTotals, JsonChangeCommands, JsonPathSegment, LoadedPortion, Tree,
+    self, Container, DocumentCounters, JsonChangeCommands, JsonPathSegment, LoadedContainerPart,
+    Tree,
 };
 use aryavarth_types::json::{self, Json};
 use aryavarth_types::module::MAX_BODY;
@@ -22,11 +23,11 @@ use aryavarth_types::types::{ModuleType, ValueType};
 pub use self::nodes::DocumentNodes;
 use self::nodes::LoadedJsonNodes;
 pub(super) use self::nodes::assemble_text;
-use super::changes::{self, DescribedChange};
+use super::changes::{self, ChangeCommands};
 use super::collections::MALFORMED;
 use super::context::Value;
 use super::split::WriteReason;
-use super::value::find;
+use super::value::find_record;
 use super::write::Event;
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
@@ -42,7 +43,7 @@ const NOT_LOADABLE: CommandError = CommandError::limit(
 /// document can grow through many small changes, but RDB files and backups store it as a single
 /// value.
 pub(super) fn check_loadable(cx: &Context<'_, '_>, length: usize) -> CommandResult {
-    let fits = length as u64 <= Json::longest_loadable(cx.data().memory.input_limit());
+    let fits = length as u64 <= Json::max_loadable_text_length(cx.data().memory.input_limit());
     if fits || cx.caller.sender.is_trusted() { Ok(()) } else { Err(NOT_LOADABLE) }
 }
 
@@ -63,7 +64,7 @@ enum Content<'k> {
 
 struct OpenTree<'k> {
     nodes: LoadedJsonNodes,
-    totals: DocumentTotals,
+    totals: DocumentCounters,
     description: JsonChangeCommands<'k>,
 }
 
@@ -77,7 +78,7 @@ pub enum DocumentWriteKind {
 
 impl<'k> Document<'k> {
     pub fn open(cx: &mut Context<'_, '_>, key: &'k [u8]) -> Result<Document<'k>, CommandError> {
-        let Some(Value { mut bytes, tag, expires_at }) = find(cx, key, TYPE)? else {
+        let Some(Value { mut bytes, tag, expires_at }) = find_record(cx, key, TYPE)? else {
             return Ok(Document {
                 key,
                 expires_at: None,
@@ -86,10 +87,10 @@ impl<'k> Document<'k> {
                 stored_length: 0,
             });
         };
-        cx.work_budget().expect_bytes(bytes.len())?;
-        let content = if let Some((id, totals)) = DocumentTotals::from_record(tag, &bytes) {
+        cx.work_budget().declare_bytes_to_copy(bytes.len())?;
+        let content = if let Some((id, totals)) = DocumentCounters::from_record(tag, &bytes) {
             let room =
-                if changes::descriptions_enabled(cx) { key.len() + totals.length } else { 0 };
+                if changes::is_change_capture_enabled(cx) { key.len() + totals.length } else { 0 };
             let nodes = LoadedJsonNodes::new(id);
             let description = JsonChangeCommands::new(key, room);
             Content::Tree(OpenTree { nodes, totals, description })
@@ -125,7 +126,9 @@ impl<'k> Document<'k> {
         match &mut self.content {
             Content::Missing => Err(CommandError::NoSuchKey),
             Content::Text(text) => Ok(Rc::clone(text)),
-            Content::Tree(open) if self.written.is_some() => open.tree(cx).text().map(Rc::new),
+            Content::Tree(open) if self.written.is_some() => {
+                open.tree(cx).read_json_text().map(Rc::new)
+            }
             Content::Tree(open) => assemble_text(cx, open.nodes.id, open.totals).map(Rc::new),
         }
     }
@@ -143,7 +146,7 @@ impl<'k> Document<'k> {
         &mut self,
         cx: &mut Context<'_, '_>,
         target: (Container, Vec<JsonPathSegment<'t>>),
-        excerpt: &LoadedPortion,
+        excerpt: &LoadedContainerPart,
         texts: (&'t [u8], &'t [u8]),
     ) -> CommandResult {
         let Content::Tree(open) = &mut self.content else { return Err(MALFORMED) };
@@ -178,14 +181,15 @@ impl<'k> Document<'k> {
             document.check_growth(cx)?;
             bytes += match &document.content {
                 Content::Tree(open) if !open.lacks_description(cx) => {
-                    open.nodes.changed_count_and_bytes().1
+                    open.nodes.changed_node_count_and_size().1
                 }
                 _ => document.length(),
             };
         }
-        cx.work_budget().expect_bytes(bytes)?;
-        cx.limits()
-            .check_all(all.iter().map(|it| (it.key, Json::record_length(it.buffered_bytes()))))?;
+        cx.work_budget().declare_bytes_to_copy(bytes)?;
+        cx.batch_limits().check_writes(
+            all.iter().map(|it| (it.key, Json::record_length(it.buffered_bytes()))),
+        )?;
         cx.write_atomically(|cx| all.into_iter().try_for_each(|it| it.save(cx, event)))
     }
 
@@ -218,7 +222,7 @@ impl OpenTree<'_> {
     }
 
     fn lacks_description(&self, cx: &Context<'_, '_>) -> bool {
-        self.description.commands.is_none() && changes::descriptions_enabled(cx)
+        self.description.commands.is_none() && changes::is_change_capture_enabled(cx)
     }
 }
 
@@ -233,7 +237,7 @@ impl Writer<'_, '_, '_> {
     fn text(&mut self, text: &[u8], written: DocumentWriteKind) -> CommandResult {
         let key = self.key;
         let length = Json::record_length(text.len());
-        self.cx.limits().check(key, length)?;
+        self.cx.batch_limits().check_write(key, length)?;
         let change = self.whole_change(text);
         let mut root = None;
         if length >= MIN_SPLIT_LENGTH {
@@ -243,7 +247,7 @@ impl Writer<'_, '_, '_> {
                 (length, WriteReason::Whole),
                 &mut |put| tree::split_into_nodes(text, put),
             )?;
-        } else if written == DocumentWriteKind::Part && length > MAX_REWRITTEN_LENGTH {
+        } else if written == DocumentWriteKind::Part && length > MAX_UNSPLIT_LENGTH {
             let mut nodes = LoadedJsonNodes::new(CollectionId::new(Slot::for_key(key), random()));
             let totals = Tree::build(nodes.bind_context(self.cx), text)?;
             if self.has_room(&nodes)? {
@@ -255,7 +259,7 @@ impl Writer<'_, '_, '_> {
         let (bytes, tag) =
             root.map_or_else(|| (Json::encode_record(text), TYPE.tag()), |it| (it.bytes, it.tag));
         let value = Value { bytes, tag, expires_at: self.expires_at };
-        change.write(self.cx, |cx| cx.put(key, &value, &[self.event]))
+        change.record_writes(self.cx, |cx| cx.put(key, &value, &[self.event]))
     }
 
     fn tree(&mut self, mut open: OpenTree<'_>, stored_length: usize) -> CommandResult {
@@ -264,14 +268,14 @@ impl Writer<'_, '_, '_> {
         // as it does not grow.
         let is_exempt = self.cx.data().cluster.is_some() && open.totals.length <= stored_length;
         if length > self.cx.config().hot_settings().max_value_length() && !is_exempt {
-            self.cx.limits().check(self.key, length)?;
+            self.cx.batch_limits().check_write(self.key, length)?;
         }
         if open.totals.length > MAX_BODY || !self.has_room(&open.nodes)? {
-            let text = open.tree(self.cx).text()?;
+            let text = open.tree(self.cx).read_json_text()?;
             return self.text(&text, DocumentWriteKind::Whole);
         }
         let change = match open.description.commands.take() {
-            Some(commands) => DescribedChange::partial_update(self.cx, self.key, |it| {
+            Some(commands) => ChangeCommands::partial_update(self.cx, self.key, |it| {
                 // The document's metadata is rewritten even if no value changed. Every write needs
                 // a replication command, so emit a harmless one.
                 if commands.is_empty() {
@@ -279,19 +283,19 @@ impl Writer<'_, '_, '_> {
                 }
                 commands.into_iter().for_each(|command| it.add(command));
             }),
-            None if changes::descriptions_enabled(self.cx) => {
-                let text = open.tree(self.cx).text()?;
+            None if changes::is_change_capture_enabled(self.cx) => {
+                let text = open.tree(self.cx).read_json_text()?;
                 self.whole_change(&text)
             }
-            None => DescribedChange::UNDESCRIBED,
+            None => ChangeCommands::UNDESCRIBED,
         };
         self.put_nodes((&open.nodes, open.totals), change, |cx, key, root, event| {
             cx.rewrite_root_record(key, root, event)
         })
     }
 
-    fn whole_change(&mut self, text: &[u8]) -> DescribedChange {
-        DescribedChange::partial_update(self.cx, self.key, |it| {
+    fn whole_change(&mut self, text: &[u8]) -> ChangeCommands {
+        ChangeCommands::partial_update(self.cx, self.key, |it| {
             it.add(cmd("JSON.SET").arg(self.key).arg("$").arg(text))
         })
     }
@@ -299,15 +303,15 @@ impl Writer<'_, '_, '_> {
     /// Returns whether the changed nodes and the document's two metadata records fit into one
     /// batch.
     fn has_room(&mut self, nodes: &LoadedJsonNodes) -> Result<bool, CommandError> {
-        let (count, bytes) = nodes.changed_count_and_bytes();
-        self.cx.work_budget().expect_bytes(bytes)?;
-        self.cx.limits().has_room_for_elements(count + 3, bytes + 2 * self.key.len())
+        let (count, bytes) = nodes.changed_node_count_and_size();
+        self.cx.work_budget().declare_bytes_to_copy(bytes)?;
+        self.cx.batch_limits().has_room_for_elements(count + 3, bytes + 2 * self.key.len())
     }
 
     fn put_nodes(
         &mut self,
-        (nodes, totals): (&LoadedJsonNodes, DocumentTotals),
-        change: DescribedChange,
+        (nodes, totals): (&LoadedJsonNodes, DocumentCounters),
+        change: ChangeCommands,
         put_root: fn(&mut Context<'_, '_>, &[u8], Value, Event) -> CommandResult,
     ) -> CommandResult {
         let root = Value {
@@ -315,9 +319,9 @@ impl Writer<'_, '_, '_> {
             tag: TYPE.root_tag(),
             expires_at: self.expires_at,
         };
-        self.cx.limits().check(self.key, root.bytes.len())?;
-        change.write(self.cx, |cx| {
-            nodes.stage(cx)?;
+        self.cx.batch_limits().check_write(self.key, root.bytes.len())?;
+        change.record_writes(self.cx, |cx| {
+            nodes.stage_changes(cx)?;
             put_root(cx, self.key, root, self.event)
         })
     }

@@ -4,9 +4,9 @@
 use aryavarth_resp::Reply;
 use aryavarth_types::types::NamedCollection;
 
-use super::collections::FoundCollection;
+use super::collections::CollectionLookup;
 use super::elements::Elements;
-use super::selection::NeededElements;
+use super::selection::ElementSelector;
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
 use crate::random::generator;
@@ -33,18 +33,18 @@ impl SampleWithReplacement {
         count: usize,
     ) -> Result<(C, SampleWithReplacement), CommandError> {
         // The reply has `count` elements, however small the collection is.
-        cx.work_budget().expect_elements(count as u64)?;
+        cx.work_budget().declare_element_reads(count as u64)?;
         let all = SampleWithReplacement { count, positions: None };
         let root = match cx.collections().find_decoded::<C>(key)? {
-            FoundCollection::Missing => {
+            CollectionLookup::Missing => {
                 return Ok((C::default(), SampleWithReplacement { count: 0, ..all }));
             }
-            FoundCollection::Small(stored) => return Ok((stored.value, all)),
-            FoundCollection::Large(root) => root,
+            CollectionLookup::Small(stored) => return Ok((stored.value, all)),
+            CollectionLookup::Large(root) => root,
         };
         let length = Elements::open::<C>(cx, root.id).len()? as usize;
         if count >= length {
-            return Ok((cx.selections().load_needed(root, NeededElements::All)?, all));
+            return Ok((cx.partial_collections().load_needed(root, ElementSelector::All)?, all));
         }
         // These ranks only determine which draws repeat. The elements themselves are sampled
         // separately, with the same uniform probability.
@@ -56,7 +56,7 @@ impl SampleWithReplacement {
         let positions = ranks.iter().map(|rank| different.partition_point(|other| other < rank));
         let positions = Some(positions.collect());
         Ok((
-            cx.selections().load_needed(root, NeededElements::Random(different.len()))?,
+            cx.partial_collections().load_needed(root, ElementSelector::Random(different.len()))?,
             SampleWithReplacement { count, positions },
         ))
     }

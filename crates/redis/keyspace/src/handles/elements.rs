@@ -25,7 +25,7 @@ mod ranks;
 mod walk;
 
 use aryavarth::UnixMillis;
-use aryavarth_base::containment::uncontained_read;
+use aryavarth_base::containment::read_without_containment;
 use aryavarth_types::elements::{
     CollectionId, CollectionPart, CompactState, Element, PrimaryPartRange, root,
 };
@@ -38,7 +38,7 @@ use self::walk::ElementCursor;
 use super::collections::MALFORMED;
 use super::context::{LARGE_VALUE_BYTES, Value};
 use crate::Context;
-use crate::blocks::{self, BlockReadError, Blocks, CommittedElements};
+use crate::blocks::{self, BlockReadError, CommittedElements, ElementBlockReader};
 use crate::error::CommandError;
 
 /// The metadata stored under a large collection's key. The elements are stored in separate records.
@@ -114,7 +114,7 @@ impl<'e, 'c, 's> Elements<'e, 'c, 's> {
         parts: PrimaryPartRange,
     ) -> Self {
         debug_assert!(
-            cx.sees_uncommitted() || cx.access.records_lock.is_some(),
+            cx.sees_uncommitted_writes() || cx.access.records_lock.is_some(),
             "nothing changes the collection"
         );
         Elements { cx, id, parts }
@@ -155,21 +155,21 @@ impl<'s> Elements<'_, '_, 's> {
     #[inline]
     fn in_blocks<T>(
         &mut self,
-        read: impl FnMut(&Blocks<'_>) -> blocks::Result<T>,
+        read: impl FnMut(&ElementBlockReader<'_>) -> blocks::Result<T>,
     ) -> Result<T, CommandError> {
         let id = self.id;
         let stored = self.stored();
         let mut changed = None;
         let mut editor = None;
-        if self.cx.sees_uncommitted() {
-            let (state, own) = self.cx.access.queue_and_editor(self.cx.call.queue_id);
+        if self.cx.sees_uncommitted_writes() {
+            let (state, own) = self.cx.access.lock_queue_with_editor(self.cx.call.queue_id);
             (changed, editor) =
                 (state.changed_records(id), self.cx.spec.may_write().then_some(&*own));
         }
         let (result, batch) = stored
             .read_with_editor(editor, changed, read)
             .map_err(|error| self.unreadable(error))?;
-        batch.inspect(|batch| self.cx.depend_on(*batch));
+        batch.inspect(|batch| self.cx.add_commit_dependency(*batch));
         Ok(result)
     }
 
@@ -184,7 +184,7 @@ impl<'s> Elements<'_, '_, 's> {
 
     /// Returns the write queue that holds the uncommitted changes, or `None` on a follower.
     fn queue(&mut self) -> Option<&mut QueueState> {
-        if self.cx.sees_uncommitted() { Some(self.cx.queue()) } else { None }
+        if self.cx.sees_uncommitted_writes() { Some(self.cx.queue()) } else { None }
     }
 
     /// Returns the half-open key range that `part` occupies.
@@ -221,8 +221,9 @@ impl<'s> Elements<'_, '_, 's> {
         mut take: impl FnMut(&[u8]) -> R,
     ) -> Result<Option<R>, CommandError> {
         let mut taken = None;
-        let exists = uncontained_read(|caller| {
-            let take = &mut |value: &[u8]| taken = Some(caller.run_in_caller_state(|| take(value)));
+        let exists = read_without_containment(|caller| {
+            let take =
+                &mut |value: &[u8]| taken = Some(caller.run_with_saved_state(|| take(value)));
             self.in_blocks(|blocks| blocks.get(key, take))
         })?;
         Ok(taken.filter(|_| exists))
@@ -230,11 +231,11 @@ impl<'s> Elements<'_, '_, 's> {
 
     /// Returns the number of elements, excluding expired ones.
     pub fn len(&mut self) -> Result<u64, CommandError> {
-        Ok(self.main_part_len()? + self.expiring_len()?)
+        Ok(self.non_expiring_len()? + self.expiring_field_count()?)
     }
 
     pub fn is_empty(&mut self) -> Result<bool, CommandError> {
-        Ok(self.main_part_len()? == 0 && self.expiring_len()? == 0)
+        Ok(self.non_expiring_len()? == 0 && self.expiring_field_count()? == 0)
     }
 
     /// Returns the collection's summary: its number of non-expiring elements and, if cached, its
@@ -245,7 +246,7 @@ impl<'s> Elements<'_, '_, 's> {
     }
 
     /// Returns the number of elements, not counting hash fields that have an expiration time.
-    pub fn main_part_len(&mut self) -> Result<u64, CommandError> {
+    pub fn non_expiring_len(&mut self) -> Result<u64, CommandError> {
         Ok(self.read_summary(|summary| summary.count)?.0)
     }
 
@@ -263,12 +264,13 @@ impl<'s> Elements<'_, '_, 's> {
         read: impl Fn(&CollectionSummary) -> R,
     ) -> Result<(R, Option<BatchId>), CommandError> {
         let id = self.id;
-        let (part, batch) = match self.queue().and_then(|state| state.read_summary(id, &read)) {
-            Some(cached) => cached,
-            None => self.summarize().map(|summary| (read(&summary), summary.batch))?,
-        };
+        let (part, batch) =
+            match self.queue().and_then(|state| state.with_cached_summary(id, &read)) {
+                Some(cached) => cached,
+                None => self.summarize().map(|summary| (read(&summary), summary.batch))?,
+            };
         if let Some(batch) = batch {
-            self.cx.depend_on(batch);
+            self.cx.add_commit_dependency(batch);
         }
         Ok((part, batch))
     }
@@ -305,23 +307,23 @@ impl<'s> Elements<'_, '_, 's> {
 
     /// Returns the collection's first and last positions if they are cached, without computing a
     /// summary. See [`CollectionSummary::ends`].
-    pub fn cached_ends(&mut self) -> Option<(u64, u64)> {
+    pub fn cached_end_positions(&mut self) -> Option<(u64, u64)> {
         let id = self.id;
-        let (ends, batch) = self.queue()?.read_summary(id, |summary| summary.ends)?;
-        batch.inspect(|batch| self.cx.depend_on(*batch));
+        let (ends, batch) = self.queue()?.with_cached_summary(id, |summary| summary.ends)?;
+        batch.inspect(|batch| self.cx.add_commit_dependency(*batch));
         ends
     }
 
     /// Caches the first and last positions of a list or sorted set (see
     /// [`CollectionSummary::ends`]). Pass `None` after adding or removing list items at arbitrary
     /// positions.
-    pub fn cache_ends(&mut self, ends: Option<(u64, u64)>) -> Result<(), CommandError> {
+    pub fn cache_end_positions(&mut self, ends: Option<(u64, u64)>) -> Result<(), CommandError> {
         self.update_summary(|summary| summary.ends = ends)
     }
 
     /// Returns the first element of `part` after `suffix`, or with [`ListEnd::Right`] the last one
     /// before it. No element needs to exist at `suffix` itself.
-    pub fn neighbor(
+    pub fn adjacent_element(
         &mut self,
         part: CollectionPart,
         suffix: &[u8],
@@ -334,7 +336,7 @@ impl<'s> Elements<'_, '_, 's> {
     }
 
     /// Returns the first or last element of `part`, depending on `end`.
-    pub fn first_or_last(
+    pub fn boundary_element(
         &mut self,
         part: CollectionPart,
         end: ListEnd,
@@ -345,7 +347,7 @@ impl<'s> Elements<'_, '_, 's> {
 
     /// Iterates over the elements of `part` whose suffixes are in `from..to`. [`ListEnd::Right`]
     /// reverses the order.
-    pub fn walk(
+    pub fn range_cursor(
         &self,
         part: CollectionPart,
         from: &[u8],
@@ -364,7 +366,7 @@ impl<'s> Elements<'_, '_, 's> {
         from: &[u8],
         to: Option<&[u8]>,
     ) -> Result<Vec<Element>, CommandError> {
-        let walk = self.walk(part, from, to, ListEnd::Left);
+        let walk = self.range_cursor(part, from, to, ListEnd::Left);
         self.collect(walk)
     }
 
@@ -377,15 +379,15 @@ impl<'s> Elements<'_, '_, 's> {
     }
 
     /// Returns a cursor that visits each element of the collection exactly once.
-    pub fn walk_all(&self) -> ElementCursor {
+    pub fn full_scan_cursor(&self) -> ElementCursor {
         ElementCursor::new(self.id.key_range(self.parts), ListEnd::Left)
     }
 
     /// Returns copies of all elements of the collection.
     pub fn read_all(&mut self) -> Result<Vec<Element>, CommandError> {
         let length = self.len()?;
-        self.cx.work_budget().expect_elements(length)?;
-        let walk = self.walk_all().with_size_hint(length as usize);
+        self.cx.work_budget().declare_element_reads(length)?;
+        let walk = self.full_scan_cursor().with_size_hint(length as usize);
         self.collect(walk)
     }
 

@@ -44,14 +44,14 @@ impl Listpack {
 
 /// Returns whether all encoding limits have their default values. The encoding stored with each
 /// value was computed from these defaults.
-pub(super) fn are_default(config: &Config) -> bool {
+pub(super) fn has_default_encoding_limits(config: &Config) -> bool {
     Limits::of(config) == *DEFAULTS
 }
 
 /// Returns whether the configured limits make Redis preserve insertion order in larger collections
 /// than it does by default. Such collections keep their order here only while they are stored as a
 /// single record.
-pub(super) fn extends_insertion_order(config: &Config, value_type: ValueType) -> bool {
+pub(super) fn exceeds_default_listpack_limits(config: &Config, value_type: ValueType) -> bool {
     let limits = Limits::of(config);
     let default = &*DEFAULTS;
     let is_raised =
@@ -65,7 +65,11 @@ pub(super) fn extends_insertion_order(config: &Config, value_type: ValueType) ->
 
 /// Returns a collection's encoding under the current limits. `stored` is its encoding under the
 /// default limits.
-pub(super) fn encoding(config: &Config, stored: &'static str, object: &Object) -> &'static str {
+pub(super) fn effective_encoding(
+    config: &Config,
+    stored: &'static str,
+    object: &Object,
+) -> &'static str {
     let limits = Limits::of(config);
     match object {
         Object::Hash(fields) if stored.starts_with("listpack") => {

@@ -8,19 +8,19 @@ use aryavarth_settings::KeyEvents;
 use aryavarth_types::hash::{Field, Fields, Hash};
 use aryavarth_types::types::ValueType;
 
-use super::changes::{self, ChangeDescription, DescribedChange};
-use super::collections::FoundCollection;
+use super::changes::{self, ChangeCommands, ChangeDescription};
+use super::collections::CollectionLookup;
 use super::draws::SampleWithReplacement;
 use super::elements::Elements;
 use super::page::{PageRequest, ScanPaging};
-use super::selection::{NamedElements, NeededElements};
+use super::selection::{ElementSelector, ElementsByName};
 use super::write::DEL;
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
 
 /// The hash fields loaded for a command to [change](HashHandle::modify_fields), using `get`, `set`,
 /// `set_deadline` and `remove`. Empty if the hash does not exist.
-pub type NamedFields = NamedElements<Hash>;
+pub type NamedFields = ElementsByName<Hash>;
 
 /// A handle to the hash at a key, which may not exist. Expired fields are invisible.
 ///
@@ -49,23 +49,26 @@ impl HashHandle<'_, '_, '_> {
         field: &[u8],
         take: impl FnMut(Option<&[u8]>) -> R,
     ) -> Result<R, CommandError> {
-        self.cx.selections().with_element::<Hash, R>(self.key, field, take)
+        self.cx.partial_collections().with_element::<Hash, R>(self.key, field, take)
     }
 
     /// Calls `show` with a subset of the hash that includes every existing field in `needed`.
     pub fn with_fields(
         &mut self,
-        needed: NeededElements<'_>,
+        needed: ElementSelector<'_>,
         reply: &mut Reply<'_>,
         mut show: impl FnMut(Fields<'_>, &mut Reply<'_>),
     ) -> CommandResult {
         let now = self.cx.now();
         let start = reply.buffer().len();
-        let found =
-            self.cx.selections().with_packed_selection::<Hash, _>(self.key, needed, |packed| {
+        let found = self.cx.partial_collections().with_packed_selection::<Hash, _>(
+            self.key,
+            needed,
+            |packed| {
                 reply.buffer().truncate(start);
                 show(Fields::from_packed(packed, now), reply);
-            })?;
+            },
+        )?;
         if found.is_none() {
             show(Fields::from_packed(&[], now), reply);
         }
@@ -74,7 +77,7 @@ impl HashHandle<'_, '_, '_> {
 
     /// Replies with all fields. `header` starts the reply given the field count, and `show` writes
     /// each name and value.
-    pub fn reply_with_all(
+    pub fn reply_with_all_fields(
         &mut self,
         reply: &mut Reply<'_>,
         header: impl Fn(&mut Reply<'_>, usize),
@@ -89,24 +92,24 @@ impl HashHandle<'_, '_, '_> {
             fields.for_each(|field| show(reply, field.name, field.value));
         })?;
         match found {
-            FoundCollection::Missing => header(reply, 0),
-            FoundCollection::Small(()) => {}
-            FoundCollection::Large(root) if root.compact.is_some() => {
-                self.cx.collections().with_elements_in_redis_order::<Hash, _>(root, |fields| {
+            CollectionLookup::Missing => header(reply, 0),
+            CollectionLookup::Small(()) => {}
+            CollectionLookup::Large(root) if root.compact.is_some() => {
+                self.cx.collections().with_ordered_elements::<Hash, _>(root, |fields| {
                     header(reply, fields.len());
                     fields.iter().for_each(|(name, value)| show(reply, name, value));
                 })?
             }
-            FoundCollection::Large(root) => {
+            CollectionLookup::Large(root) => {
                 let mut hash = Elements::open::<Hash>(self.cx, root.id);
                 // Read the expiring fields first, because the reply header needs their count.
-                let mut last = reply.fragment();
+                let mut last = reply.new_fragment();
                 let mut expiring = 0;
                 hash.for_each_expiring_field(|name, value| {
                     show(&mut last.reply(), name, value);
                     expiring += 1;
                 })?;
-                let lasting = hash.main_part_len()?;
+                let lasting = hash.non_expiring_len()?;
                 header(reply, lasting as usize + expiring);
                 hash.for_each_name_and_value(lasting, |name, value| show(reply, name, value))?;
                 reply.append(&last);
@@ -128,7 +131,7 @@ impl HashHandle<'_, '_, '_> {
             let extent = if fields.is_compact() { extent } else { ScanPaging::Pages };
             take(fields, extent)
         };
-        self.cx.selections().with_packed_scan_page::<Hash, _>(self.key, request, take)
+        self.cx.partial_collections().with_packed_scan_page::<Hash, _>(self.key, request, take)
     }
 
     /// Samples `count` random fields with replacement.
@@ -171,20 +174,26 @@ impl HashHandle<'_, '_, '_> {
         names: impl ExactSizeIterator<Item = &'n [u8]> + Clone,
         change: impl FnOnce(&mut NamedFields) -> Result<(R, Option<&'static str>), CommandError>,
     ) -> Result<R, CommandError> {
-        let mut fields = self.cx.selections().select_named::<Hash>(self.key, names.clone())?;
+        let mut fields =
+            self.cx.partial_collections().select_named::<Hash>(self.key, names.clone())?;
         let now = self.cx.now();
         let expired =
-            changes::descriptions_enabled(self.cx).then(|| fields.expired_field_names(now));
+            changes::is_change_capture_enabled(self.cx).then(|| fields.expired_field_names(now));
         fields.remove_expired(now);
         let before = expired.map(|expired| FormerFields::of(&mut fields, names, expired));
         let (result, event) = change(&mut fields)?;
         if let Some(event) = event {
-            let change = DescribedChange::partial_update(self.cx, self.key, |it| match before {
+            let change = ChangeCommands::partial_update(self.cx, self.key, |it| match before {
                 Some(before) => before.describe(&mut fields, it),
                 None => it.abandon(),
             });
-            fields.select_if_expiring()?;
-            self.cx.selections().save_named(self.key, &fields, change, (KeyEvents::HASH, event))?;
+            fields.convert_to_selection_if_expiring()?;
+            self.cx.partial_collections().save_named(
+                self.key,
+                &fields,
+                change,
+                (KeyEvents::HASH, event),
+            )?;
         }
         Ok(result)
     }

@@ -12,7 +12,7 @@ use aryavarth_types::rdb;
 use aryavarth_types::time_to_live::CurrentTime;
 use aryavarth_types::types::{self, ValueType, is_module, is_root};
 
-use super::changes::{self, DescribedChange};
+use super::changes::{self, ChangeCommands};
 use super::collections::MALFORMED;
 use super::{encoding_limits, restore};
 use crate::error::{CommandError, CommandResult};
@@ -33,7 +33,7 @@ pub struct KeyHandle<'h, 'c, 's> {
 
 /// What to do if the destination key of a copy or restore already exists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OnExistingKey {
+pub enum ExistingKeyPolicy {
     Keep,
     Replace,
 }
@@ -53,7 +53,7 @@ impl KeyHandle<'_, '_, '_> {
 
     /// Returns whether the key holds a type other than `expected`. The lookup does not count as a
     /// keyspace hit or miss.
-    pub fn has_other_type(&mut self, expected: ValueType) -> Result<bool, CommandError> {
+    pub fn has_wrong_type(&mut self, expected: ValueType) -> Result<bool, CommandError> {
         let found = self.cx.look_up_value_prefix(self.key, |entry, _| {
             ValueType::from_record(entry.tag, entry.value)
         })?;
@@ -62,17 +62,19 @@ impl KeyHandle<'_, '_, '_> {
 
     /// Replies with the value in `DUMP` format, or with null if the key does not exist.
     pub fn reply_with_dump(&mut self, reply: &mut Reply<'_>) -> CommandResult {
-        self.cx.work_budget().expect_value(self.key)?;
+        self.cx.work_budget().declare_full_value_read(self.key)?;
         let start = reply.buffer().len();
         let data = self.cx.data();
-        let dumped =
-            self.cx.collections().read_whole(self.key, |EntryRef { tag, value, .. }| {
+        let dumped = self.cx.collections().read_whole_value(
+            self.key,
+            |EntryRef { tag, value, .. }| {
                 reply.buffer().truncate(start);
-                if reply.check_room_for(value.len()) {
+                if reply.check_capacity(value.len()) {
                     reply.bulk(&dump(data, tag, value)?);
                 }
                 Ok(())
-            })?;
+            },
+        )?;
         if dumped.is_none() {
             reply.null();
         }
@@ -88,7 +90,7 @@ impl KeyHandle<'_, '_, '_> {
     pub fn restore(
         &mut self,
         payload: &[u8],
-        if_taken: OnExistingKey,
+        if_taken: ExistingKeyPolicy,
         deadline: impl FnOnce(CurrentTime) -> Result<Option<UnixMillis>, CommandError>,
     ) -> CommandResult {
         restore::restore(self.cx, self.key, payload, if_taken, deadline)
@@ -119,8 +121,9 @@ impl KeyHandle<'_, '_, '_> {
         let has_other_slot =
             cx.data().cluster.is_some() && Slot::for_key(from) != Slot::for_key(to);
         let value = cx.stored_value(from)?.ok_or(CommandError::NoSuchKey)?;
-        let is_large = super::write::is_long(&value) || (has_other_slot && is_root(value.tag));
-        cx.replacing_by_copy(is_large, |cx| {
+        let is_large =
+            super::write::is_large_single_record(&value) || (has_other_slot && is_root(value.tag));
+        cx.with_reserved_space_for_copy(is_large, |cx| {
             let value = match has_other_slot {
                 true => cx
                     .collections()
@@ -130,13 +133,13 @@ impl KeyHandle<'_, '_, '_> {
             };
             // Check the limits before writing anything. Only the last record of a batch may be very
             // large.
-            cx.limits().check_move(from, to, value.bytes.len())?;
+            cx.batch_limits().check_move(from, to, value.bytes.len())?;
             let value = if has_other_slot {
                 value
             } else {
                 cx.collections().move_to_element_records(to, value)?
             };
-            DescribedChange::rename(cx, from, to, &value).write(cx, |cx| {
+            ChangeCommands::rename(cx, from, to, &value).record_writes(cx, |cx| {
                 cx.write_atomically(|cx| {
                     cx.remove_with_events(from, &[(KeyEvents::GENERIC, "rename_from")]);
                     cx.put(to, &value, &[(KeyEvents::GENERIC, "rename_to")])
@@ -151,17 +154,17 @@ impl KeyHandle<'_, '_, '_> {
         let cx = &mut *self.cx;
         let key = self.key;
         let Some(value) = cx.stored_value(key)? else { return Ok(false) };
-        if cx.in_database(database, |cx| cx.exists(key))? {
+        if cx.with_database(database, |cx| cx.exists(key))? {
             return Ok(false);
         }
         // Check the batch limits before writing anything, because the check may fail.
-        cx.in_database(database, |cx| cx.limits().check_move(key, key, value.bytes.len()))?;
-        cx.replacing_by_copy(super::write::is_long(&value), |cx| {
+        cx.with_database(database, |cx| cx.batch_limits().check_move(key, key, value.bytes.len()))?;
+        cx.with_reserved_space_for_copy(super::write::is_large_single_record(&value), |cx| {
             let value = cx.collections().move_to_element_records(key, value)?;
-            DescribedChange::move_to(cx, key, database, &value).write(cx, |cx| {
+            ChangeCommands::move_to(cx, key, database, &value).record_writes(cx, |cx| {
                 cx.write_atomically(|cx| {
                     cx.remove_with_events(key, &[(KeyEvents::GENERIC, "move_from")]);
-                    cx.in_database(database, |cx| {
+                    cx.with_database(database, |cx| {
                         cx.put(key, &value, &[(KeyEvents::GENERIC, "move_to")])
                     })
                 })
@@ -176,25 +179,25 @@ impl KeyHandle<'_, '_, '_> {
         &mut self,
         database: Database,
         to: &[u8],
-        if_taken: OnExistingKey,
+        if_taken: ExistingKeyPolicy,
     ) -> Result<bool, CommandError> {
         let cx = &mut *self.cx;
         let from = self.key;
         let Some(value) = cx.stored_value(from)? else { return Ok(false) };
-        if if_taken == OnExistingKey::Keep && cx.in_database(database, |cx| cx.exists(to))? {
+        if if_taken == ExistingKeyPolicy::Keep && cx.with_database(database, |cx| cx.exists(to))? {
             return Ok(false);
         }
-        if is_module(value.tag) && is_root(value.tag) && changes::descriptions_enabled(cx) {
+        if is_module(value.tag) && is_root(value.tag) && changes::is_change_capture_enabled(cx) {
             // Replicas may need the whole value, so declare its size now, while the command can
             // still move to another thread.
-            cx.work_budget().expect_bytes(
+            cx.work_budget().declare_bytes_to_copy(
                 ModuleValueHeader::from_root(&value.bytes).ok_or(MALFORMED)?.body_length,
             )?;
         }
         let Some(value) = cx.collections().prepare_copy(from, value, to)? else { return Ok(false) };
         let event = (KeyEvents::GENERIC, "copy_to");
-        DescribedChange::copy(cx, from, (database, to), &value).write(cx, |cx| {
-            cx.in_database(database, |cx| cx.collections().put_whole_value(to, &value, event))
+        ChangeCommands::copy(cx, from, (database, to), &value).record_writes(cx, |cx| {
+            cx.with_database(database, |cx| cx.collections().put_whole_value(to, &value, event))
         })?;
         Ok(true)
     }
@@ -202,37 +205,39 @@ impl KeyHandle<'_, '_, '_> {
     /// Returns the name of the encoding that Redis would use for the value.
     pub fn encoding(&mut self) -> Result<Option<&'static str>, CommandError> {
         let is_raw = |entry: EntryRef<'_>, length| {
-            entry.tag == ValueTag::PLAIN && length > types::LONGEST_EMBEDDED
+            entry.tag == ValueTag::PLAIN && length > types::MAX_EMBSTR_LENGTH
         };
         if self.cx.look_up_value_prefix(self.key, is_raw)? == Some(true) {
-            return Ok(self.cx.count_lookup(self.key, Some(ValueType::String.info().encoding)));
+            return Ok(self
+                .cx
+                .record_hit_or_miss(self.key, Some(ValueType::String.info().encoding)));
         }
         let config = self.cx.data().config.snapshot();
-        let has_default_limits = encoding_limits::are_default(&config);
-        let name = self.cx.collections().read_compact(self.key, |entry| {
-            let stored = types::encoding(entry.tag, entry.value)?;
+        let has_default_limits = encoding_limits::has_default_encoding_limits(&config);
+        let name = self.cx.collections().read_whole_if_compact(self.key, |entry| {
+            let stored = types::encoding_name(entry.tag, entry.value)?;
             let object =
                 if has_default_limits { None } else { types::unpack(entry.tag, entry.value) };
-            Some(
-                object.map_or(stored, |object| encoding_limits::encoding(&config, stored, &object)),
-            )
+            Some(object.map_or(stored, |object| {
+                encoding_limits::effective_encoding(&config, stored, &object)
+            }))
         })?;
         name.map(|name| name.ok_or(MALFORMED)).transpose()
     }
 
     /// Returns the length that the value would have in an RDB file, excluding its type byte.
     pub fn serialized_length(&mut self) -> Result<Option<usize>, CommandError> {
-        self.cx.work_budget().expect_value(self.key)?;
+        self.cx.work_budget().declare_full_value_read(self.key)?;
         let data = self.cx.data();
         let length = |entry: EntryRef<'_>| -> Result<usize, CommandError> {
             Ok(dump(data, entry.tag, entry.value)?.len() - DUMP_FRAME)
         };
-        self.cx.collections().read_whole(self.key, length)?.transpose()
+        self.cx.collections().read_whole_value(self.key, length)?.transpose()
     }
 
     /// Returns the key's logarithmic access counter, which is meaningful only under an LFU policy.
     pub fn lfu_counter(&mut self) -> u8 {
-        lfu_counter(self.cx.keyspace().mark(self.key))
+        lfu_counter(self.cx.keyspace().key_mark(self.key))
     }
 
     /// Returns the time since the key was last accessed, or zero if the eviction policy does not
@@ -242,7 +247,7 @@ impl KeyHandle<'_, '_, '_> {
         let keyspace = self.cx.keyspace();
         let version = self.cx.read_value_prefix(self.key, |entry, _| entry.version)?;
         Ok(version.map(|version| match uses.tracking_mode() {
-            AccessTrackingMode::Times => uses.idle_time(keyspace.mark(self.key), version),
+            AccessTrackingMode::Times => uses.idle_time(keyspace.key_mark(self.key), version),
             AccessTrackingMode::Nothing | AccessTrackingMode::Counts => Duration::ZERO,
         }))
     }

@@ -18,8 +18,8 @@ use aryavarth_types::types::{StoredCollection, ValueType};
 use self::large::{InsertOutcome, LargeList};
 pub use self::search::ListSearch;
 pub use self::transfer::{ListTransfer, TransferCount, TransferOrder};
-use super::changes::DescribedChange;
-use super::collections::FoundCollection;
+use super::changes::ChangeCommands;
+use super::collections::CollectionLookup;
 use super::elements::Elements;
 use super::write::Event;
 use crate::Context;
@@ -76,16 +76,16 @@ impl ListHandle<'_, '_, '_> {
             let items = Items::from_packed(entry.value);
             let items = items.range(list::resolve_range(start, stop, items.len()));
             reply.buffer().truncate(before);
-            reply.array(items.len());
+            reply.array_header(items.len());
             items.for_each(|item| reply.bulk(item));
         })?;
         match found {
-            FoundCollection::Missing => reply.array(0),
-            FoundCollection::Small(()) => {}
-            FoundCollection::Large(root) => {
+            CollectionLookup::Missing => reply.array_header(0),
+            CollectionLookup::Small(()) => {}
+            CollectionLookup::Large(root) => {
                 let mut list = Elements::open::<List>(self.cx, root.id);
                 let places = list::resolve_range(start, stop, list.len()? as usize);
-                reply.array(places.len());
+                reply.array_header(places.len());
                 list.for_each_in_range(CollectionPart::Items, places, ListEnd::Left, |item| {
                     reply.bulk(item.value());
                     Ok(())
@@ -105,9 +105,9 @@ impl ListHandle<'_, '_, '_> {
             reply.bulk_or_null(place.and_then(|place| items.range(place..place + 1).next()));
         })?;
         match found {
-            FoundCollection::Missing => reply.null(),
-            FoundCollection::Small(()) => {}
-            FoundCollection::Large(root) => {
+            CollectionLookup::Missing => reply.null(),
+            CollectionLookup::Small(()) => {}
+            CollectionLookup::Large(root) => {
                 let item = LargeList::open(self.cx, root).item(index)?;
                 reply.bulk_or_null(item.as_ref().map(|item| item.value.as_slice()));
             }
@@ -116,7 +116,7 @@ impl ListHandle<'_, '_, '_> {
     }
 
     /// Returns the indexes of the items that equal `wanted`.
-    pub fn positions(
+    pub fn find_positions(
         &mut self,
         wanted: &[u8],
         search: &ListSearch,
@@ -125,10 +125,10 @@ impl ListHandle<'_, '_, '_> {
             search.find(&Items::from_packed(entry.value), wanted)
         })?;
         match found {
-            FoundCollection::Missing => Ok(Vec::new()),
-            FoundCollection::Small(found) => Ok(found),
-            FoundCollection::Large(root) => {
-                search.find_large(&mut Elements::open::<List>(self.cx, root.id), wanted)
+            CollectionLookup::Missing => Ok(Vec::new()),
+            CollectionLookup::Small(found) => Ok(found),
+            CollectionLookup::Large(root) => {
+                search.find_in_large_list(&mut Elements::open::<List>(self.cx, root.id), wanted)
             }
         }
     }
@@ -146,7 +146,7 @@ impl ListHandle<'_, '_, '_> {
         items: &[&[u8]],
     ) -> Result<usize, CommandError> {
         match self.cx.collections().find_decoded::<List>(self.key)? {
-            FoundCollection::Missing => Ok(0),
+            CollectionLookup::Missing => Ok(0),
             found => items::push(self.cx, self.key, found, end, items, pushed(end)),
         }
     }
@@ -159,7 +159,7 @@ impl ListHandle<'_, '_, '_> {
         count: usize,
     ) -> Result<Option<Vec<Vec<u8>>>, CommandError> {
         match self.cx.collections().find_decoded::<List>(self.key)? {
-            FoundCollection::Missing => Ok(None),
+            CollectionLookup::Missing => Ok(None),
             found => items::pop(self.cx, self.key, found, (end, count), popped(end)).map(Some),
         }
     }
@@ -172,17 +172,18 @@ impl ListHandle<'_, '_, '_> {
         let cx = &mut *self.cx;
         let key = self.key;
         let event = (KeyEvents::LIST, "lset");
-        DescribedChange::partial_update(cx, key, |it| it.set_item(index, item)).write(cx, |cx| {
-            match cx.collections().find_decoded::<List>(key)? {
-                FoundCollection::Missing => Err(CommandError::NoSuchKey),
-                FoundCollection::Small(StoredCollection { mut value, expires_at }) => {
+        ChangeCommands::partial_update(cx, key, |it| it.set_item(index, item)).record_writes(
+            cx,
+            |cx| match cx.collections().find_decoded::<List>(key)? {
+                CollectionLookup::Missing => Err(CommandError::NoSuchKey),
+                CollectionLookup::Small(StoredCollection { mut value, expires_at }) => {
                     let place = list::resolve_index(index, value.count()).ok_or(OUT_OF_RANGE)?;
                     value.splice(place..place + 1, [item]);
                     cx.collections().store(key, &value, expires_at, event)
                 }
-                FoundCollection::Large(root) => {
+                CollectionLookup::Large(root) => {
                     let old = LargeList::open(cx, root).item(index)?.ok_or(OUT_OF_RANGE)?;
-                    cx.limits().check_elements(2, key.len() + item.len())?;
+                    cx.batch_limits().check_elements(2, key.len() + item.len())?;
                     Elements::open::<List>(cx, root.id).replace(
                         CollectionPart::Items,
                         old.suffix(),
@@ -191,8 +192,8 @@ impl ListHandle<'_, '_, '_> {
                     cx.publish_element_change(key, root.id, event);
                     Ok(())
                 }
-            }
-        })
+            },
+        )
     }
 
     /// Removes up to `most` items equal to `item`, searching from the given end. Returns the number
@@ -206,20 +207,20 @@ impl ListHandle<'_, '_, '_> {
         let cx = &mut *self.cx;
         let key = self.key;
         let event = (KeyEvents::LIST, "lrem");
-        DescribedChange::partial_update(cx, key, |it| it.remove_items(item, end, most)).write(
-            cx,
-            |cx| {
+        ChangeCommands::partial_update(cx, key, |it| it.remove_items(item, end, most))
+            .record_writes(cx, |cx| {
                 match cx.collections().find_decoded::<List>(key)? {
-                    FoundCollection::Missing => Ok(0),
-                    FoundCollection::Small(StoredCollection { mut value, expires_at }) => {
+                    CollectionLookup::Missing => Ok(0),
+                    CollectionLookup::Small(StoredCollection { mut value, expires_at }) => {
                         let removed = value.remove_occurrences(item, end, most);
                         if removed > 0 {
                             cx.collections().store(key, &value, expires_at, event)?;
                         }
                         Ok(removed)
                     }
-                    FoundCollection::Large(root) => {
-                        let found = LargeList::open(cx, root).find_equal(item, end, most)?;
+                    CollectionLookup::Large(root) => {
+                        let found =
+                            LargeList::open(cx, root).find_matching_items(item, end, most)?;
                         if found.is_empty() {
                             // Nothing matched, so skip the check for room in the batch.
                             return Ok(0);
@@ -227,8 +228,10 @@ impl ListHandle<'_, '_, '_> {
                         let items = found.iter().map(|it| (it.suffix(), item));
                         let blocks = Elements::open::<List>(cx, root.id)
                             .estimate_block_bytes(CollectionPart::Items, items)?;
-                        if cx.limits().has_room_for_elements(found.len() + 2, blocks + key.len())?
-                            && !items::should_rewrite_remainder(cx, root, &found)?
+                        if cx
+                            .batch_limits()
+                            .has_room_for_elements(found.len() + 2, blocks + key.len())?
+                            && !items::should_rewrite_list(cx, root, &found)?
                         {
                             LargeList::open(cx, root).remove_items(&found)?;
                             cx.collections().finish_update::<List>(key, root.id, event)?;
@@ -240,8 +243,7 @@ impl ListHandle<'_, '_, '_> {
                         Ok(found.len())
                     }
                 }
-            },
-        )
+            })
     }
 
     /// Removes all items outside the inclusive range from `start` to `stop`. Negative indexes count
@@ -250,18 +252,17 @@ impl ListHandle<'_, '_, '_> {
         let cx = &mut *self.cx;
         let key = self.key;
         let event = (KeyEvents::LIST, "ltrim");
-        DescribedChange::partial_update(cx, key, |it| it.trim(start, stop)).write(cx, |cx| match cx
-            .collections()
-            .find_decoded::<List>(key)?
-        {
-            FoundCollection::Missing => Ok(()),
-            FoundCollection::Small(StoredCollection { mut value, expires_at }) => {
-                let kept = list::resolve_range(start, stop, value.count());
-                value.trim(ListEnd::Right, value.count() - kept.end);
-                value.trim(ListEnd::Left, kept.start);
-                cx.collections().store(key, &value, expires_at, event)
+        ChangeCommands::partial_update(cx, key, |it| it.trim(start, stop)).record_writes(cx, |cx| {
+            match cx.collections().find_decoded::<List>(key)? {
+                CollectionLookup::Missing => Ok(()),
+                CollectionLookup::Small(StoredCollection { mut value, expires_at }) => {
+                    let kept = list::resolve_range(start, stop, value.count());
+                    value.trim(ListEnd::Right, value.count() - kept.end);
+                    value.trim(ListEnd::Left, kept.start);
+                    cx.collections().store(key, &value, expires_at, event)
+                }
+                CollectionLookup::Large(root) => items::trim(cx, key, root, (start, stop), event),
             }
-            FoundCollection::Large(root) => items::trim(cx, key, root, (start, stop), event),
         })
     }
 
@@ -273,8 +274,8 @@ impl ListHandle<'_, '_, '_> {
         item: &[u8],
     ) -> Result<ListInsertOutcome, CommandError> {
         let key = self.key;
-        DescribedChange::partial_update(self.cx, key, |it| it.insert(side, pivot, item))
-            .write(self.cx, |cx| ListHandle { cx, key }.insert_beside(side, pivot, item))
+        ChangeCommands::partial_update(self.cx, key, |it| it.insert(side, pivot, item))
+            .record_writes(self.cx, |cx| ListHandle { cx, key }.insert_beside(side, pivot, item))
     }
 
     fn insert_beside(
@@ -288,14 +289,15 @@ impl ListHandle<'_, '_, '_> {
         let event = (KeyEvents::LIST, "linsert");
         let StoredCollection { mut value, expires_at } =
             match cx.collections().find_decoded::<List>(key)? {
-                FoundCollection::Missing => return Ok(ListInsertOutcome::NoList),
-                FoundCollection::Small(list) => list,
-                FoundCollection::Large(root) => {
+                CollectionLookup::Missing => return Ok(ListInsertOutcome::NoList),
+                CollectionLookup::Small(list) => list,
+                CollectionLookup::Large(root) => {
                     let mut list = LargeList::open(cx, root);
-                    let Some(pivot) = list.find_equal(pivot, ListEnd::Left, 1)?.pop() else {
+                    let Some(pivot) = list.find_matching_items(pivot, ListEnd::Left, 1)?.pop()
+                    else {
                         return Ok(ListInsertOutcome::NoPivot);
                     };
-                    cx.limits().check_elements(2, key.len() + item.len())?;
+                    cx.batch_limits().check_elements(2, key.len() + item.len())?;
                     let mut list = LargeList::open(cx, root);
                     if list.insert(&pivot, side, item)? == InsertOutcome::Yes {
                         let length = list.len()?;

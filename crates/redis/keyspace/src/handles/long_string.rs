@@ -22,7 +22,7 @@ use crate::error::{CommandError, CommandResult};
 const MAX_POINT_LOOKUPS: usize = 4;
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct LongString {
+pub(super) struct ChunkedString {
     pub id: CollectionId,
     /// The length of the string in bytes.
     pub length: usize,
@@ -34,45 +34,45 @@ fn elements<'e, 'c, 's>(cx: &'e mut Context<'c, 's>, id: CollectionId) -> Elemen
     Elements::open_parts(cx, id, PrimaryPartRange::only(CollectionPart::Chunks))
 }
 
-impl LongString {
+impl ChunkedString {
     /// Opens a chunked string. The command must already have found and locked its root.
-    pub fn open(cx: &mut Context<'_, '_>, id: CollectionId) -> Result<LongString, CommandError> {
-        if let Some((last, length)) = elements(cx, id).cached_ends() {
-            return Ok(LongString { id, length: length as usize, last: last as usize });
+    pub fn open(cx: &mut Context<'_, '_>, id: CollectionId) -> Result<ChunkedString, CommandError> {
+        if let Some((last, length)) = elements(cx, id).cached_end_positions() {
+            return Ok(ChunkedString { id, length: length as usize, last: last as usize });
         }
         let chunk = elements(cx, id)
-            .first_or_last(CollectionPart::Chunks, ListEnd::Right)?
+            .boundary_element(CollectionPart::Chunks, ListEnd::Right)?
             .ok_or(MALFORMED)?;
-        let last = chunks::position_of(chunk.borrowed()).ok_or(MALFORMED)?;
-        let length =
-            chunks::chunk_start_offset(chunk.borrowed(), 0).ok_or(MALFORMED)? + chunk.value.len();
-        let mut string = LongString { id, length, last };
+        let last = chunks::chunk_position(chunk.as_element_ref()).ok_or(MALFORMED)?;
+        let length = chunks::chunk_start_offset(chunk.as_element_ref(), 0).ok_or(MALFORMED)?
+            + chunk.value.len();
+        let mut string = ChunkedString { id, length, last };
         if string.has_fragments() {
-            string.length = string.fragments(cx)?.0.len();
+            string.length = string.read_fragments(cx)?.0.len();
         }
         // Do not cache single-chunk strings, because many of them would evict the summaries of
         // collections.
-        if cx.sees_uncommitted() && last > 0 {
+        if cx.sees_uncommitted_writes() && last > 0 {
             string.cache(cx)?;
         }
         Ok(string)
     }
 
     fn cache(self, cx: &mut Context<'_, '_>) -> CommandResult {
-        elements(cx, self.id).cache_ends(Some((self.last as u64, self.length as u64)))
+        elements(cx, self.id).cache_end_positions(Some((self.last as u64, self.length as u64)))
     }
 
     pub fn has_fragments(self) -> bool {
-        fragments::POSITIONS.contains(&self.last)
+        fragments::FRAGMENT_POSITIONS.contains(&self.last)
     }
 
     /// Reads a string that is stored as fragments. Returns its contents and the byte range of each
     /// fragment.
-    pub fn fragments(
+    pub fn read_fragments(
         self,
         cx: &mut Context<'_, '_>,
     ) -> Result<(Vec<u8>, Vec<Range<usize>>), CommandError> {
-        let positions = fragments::POSITIONS.start..self.last + 1;
+        let positions = fragments::FRAGMENT_POSITIONS.start..self.last + 1;
         let mut bytes = Vec::with_capacity(self.length);
         let mut ranges = Vec::with_capacity(positions.len());
         for position in positions {
@@ -94,7 +94,7 @@ impl LongString {
         position: usize,
         mut take: impl FnMut(&[u8]),
     ) -> Result<Option<usize>, CommandError> {
-        cx.work_budget().count_element()?;
+        cx.work_budget().record_element_read()?;
         let key = &self.id.element_key(CollectionPart::Chunks, &chunk_key_suffix(position));
         let read = |value: &[u8]| {
             chunks::chunk_start_offset(ElementRef { key, value }, 0).ok_or(MALFORMED)?;
@@ -107,7 +107,7 @@ impl LongString {
     /// Calls `take` with each chunk and its byte offset, in order, until it returns a result. The
     /// search covers the range `bytes`, rounded outwards to storage unit boundaries. Bytes not
     /// covered by any chunk are zero.
-    pub fn search<R>(
+    pub fn find_map_chunks<R>(
         self,
         cx: &mut Context<'_, '_>,
         bytes: &Range<usize>,
@@ -117,19 +117,20 @@ impl LongString {
             return Ok(None);
         }
         if self.has_fragments() {
-            return Ok(take(&self.fragments(cx)?.0, 0));
+            return Ok(take(&self.read_fragments(cx)?.0, 0));
         }
         let mut at = align_to_unit(bytes.start);
         // An earlier chunk in the same extent may overlap the start of the range.
         if !at.is_multiple_of(EXTENT)
-            && let Some(chunk) = elements(cx, self.id).neighbor(
+            && let Some(chunk) = elements(cx, self.id).adjacent_element(
                 CollectionPart::Chunks,
                 &chunk_key_suffix(at),
                 ListEnd::Right,
             )?
-            && chunks::position_of(chunk.borrowed()).ok_or(MALFORMED)? + chunk.value.len() > at
+            && chunks::chunk_position(chunk.as_element_ref()).ok_or(MALFORMED)? + chunk.value.len()
+                > at
         {
-            let first = chunks::chunk_start_offset(chunk.borrowed(), 0).ok_or(MALFORMED)?;
+            let first = chunks::chunk_start_offset(chunk.as_element_ref(), 0).ok_or(MALFORMED)?;
             if let Some(result) = take(&chunk.value, first) {
                 return Ok(Some(result));
             }
@@ -138,7 +139,7 @@ impl LongString {
         self.walk(cx, at..bytes.end, take)
     }
 
-    /// Like [`search`](LongString::search), but visits only the chunks that start within `bytes`.
+    /// Like [`find_map_chunks`](ChunkedString::find_map_chunks), but visits only the chunks that start within `bytes`.
     fn walk<R>(
         self,
         cx: &mut Context<'_, '_>,
@@ -150,14 +151,18 @@ impl LongString {
         }
         let from = chunk_key_suffix(bytes.start);
         let to = chunk_key_suffix(bytes.end);
-        let mut walk =
-            elements(cx, self.id).walk(CollectionPart::Chunks, &from, Some(&to), ListEnd::Left);
+        let mut walk = elements(cx, self.id).range_cursor(
+            CollectionPart::Chunks,
+            &from,
+            Some(&to),
+            ListEnd::Left,
+        );
         let mut end = 0;
         let mut total = 0;
         while let Some(chunk) = walk.next(&mut elements(cx, self.id))? {
             let first = chunks::chunk_start_offset(chunk, end).ok_or(MALFORMED)?;
             (end, total) = (first + chunk.value.len(), total + chunk.value.len());
-            cx.work_budget().expect_bytes(total)?;
+            cx.work_budget().declare_bytes_to_copy(total)?;
             if let Some(result) = take(chunk.value, first) {
                 return Ok(Some(result));
             }
@@ -165,7 +170,7 @@ impl LongString {
         Ok(None)
     }
 
-    /// Like [`search`](LongString::search), but visits every chunk and is faster for short ranges.
+    /// Like [`find_map_chunks`](ChunkedString::find_map_chunks), but visits every chunk and is faster for short ranges.
     /// If `take` is called twice for a chunk, the second call supersedes the first.
     pub fn for_each_chunk(
         self,
@@ -189,13 +194,13 @@ impl LongString {
             None::<()>
         };
         match at == start {
-            true => self.search(cx, &(at..end), take).map(drop),
+            true => self.find_map_chunks(cx, &(at..end), take).map(drop),
             false => self.walk(cx, at..end, take).map(drop),
         }
     }
 
     /// Appends the given byte range of the string to `into`.
-    pub fn copy(
+    pub fn copy_range_into(
         self,
         cx: &mut Context<'_, '_>,
         bytes: &Range<usize>,
@@ -221,10 +226,10 @@ impl LongString {
         bytes: &Range<usize>,
     ) -> Result<Vec<u8>, CommandError> {
         let bytes = bytes.start.min(self.length)..bytes.end.min(self.length);
-        cx.work_budget().expect_bytes(bytes.len())?;
+        cx.work_budget().declare_bytes_to_copy(bytes.len())?;
         cx.reserve_memory(bytes.len())?;
         let mut read = Vec::with_capacity(bytes.len());
-        self.copy(cx, &bytes, &mut read).map(|()| read)
+        self.copy_range_into(cx, &bytes, &mut read).map(|()| read)
     }
 
     /// Writes the changed chunks and records the string's new `length`. The caller must have
@@ -248,6 +253,6 @@ impl LongString {
             }
             last = last.max(position);
         }
-        LongString { length, last, ..self }.cache(cx)
+        ChunkedString { length, last, ..self }.cache(cx)
     }
 }

@@ -94,4 +94,4 @@ pub mod waiting;
 pub mod work;
 pub mod write;
 
-pub use self::selection::NeededElements;
+pub use self::selection::ElementSelector;

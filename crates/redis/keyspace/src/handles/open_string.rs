@@ -11,19 +11,19 @@
 
 use std::ops::Range;
 
-use aryavarth::{Effect, UnixMillis, ValueTag};
+use aryavarth::{UnixMillis, ValueTag, WriteEffect};
 use aryavarth_settings::KeyEvents;
 use aryavarth_topology::Slot;
 use aryavarth_types::chunks::{self, ChangedChunk, EXTENT, PartiallyLoadedString, UNIT, fragments};
-use aryavarth_types::elements::{CollectionId, CollectionPart, MAX_REWRITTEN_LENGTH};
+use aryavarth_types::elements::{CollectionId, CollectionPart, MAX_UNSPLIT_LENGTH};
 use aryavarth_types::range::overwrite;
 use aryavarth_types::types::ValueType;
 
-use super::changes::{self, DescribedChange};
-use super::collections::FoundCollection;
+use super::changes::{self, ChangeCommands};
+use super::collections::CollectionLookup;
 use super::context::Value;
-use super::copies::copy;
-use super::long_string::LongString;
+use super::copies::copy_within_budget;
+use super::long_string::ChunkedString;
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
 use crate::random::random;
@@ -43,7 +43,7 @@ pub(super) struct StringEditor {
     content: Content,
     /// The stored chunks or fragments that this change updates, or `None` if it replaces the key's
     /// record.
-    stored: Option<LongString>,
+    stored: Option<ChunkedString>,
     /// The length of the string in the store. `None` if the key does not exist.
     stored_length: Option<usize>,
     /// The byte range of each stored fragment.
@@ -70,7 +70,8 @@ impl StringEditor {
     /// Opens the string at `key` for modification. A missing key is treated as an empty string.
     pub fn find(cx: &mut Context<'_, '_>, key: &[u8]) -> Result<StringEditor, CommandError> {
         let found = cx.with_memory_meter(|cx, memory| {
-            cx.collections().find_collection(key, ValueType::String, |entry| copy(entry, memory))
+            cx.collections()
+                .find_collection(key, ValueType::String, |entry| copy_within_budget(entry, memory))
         })?;
         let mut string = StringEditor {
             content: Content::Whole(Vec::new()),
@@ -78,14 +79,14 @@ impl StringEditor {
             stored_length: None,
             fragments: Vec::new(),
             expires_at: None,
-            written: changes::descriptions_enabled(cx).then(Vec::new),
+            written: changes::is_change_capture_enabled(cx).then(Vec::new),
         };
         (string.content, string.expires_at) = match found {
-            FoundCollection::Missing => return Ok(string),
-            FoundCollection::Small(value) => {
+            CollectionLookup::Missing => return Ok(string),
+            CollectionLookup::Small(value) => {
                 value.map(|it| (Content::Whole(it.bytes), it.expires_at))?
             }
-            FoundCollection::Large(root) => (string.open(cx, root.id)?, root.expires_at),
+            CollectionLookup::Large(root) => (string.open(cx, root.id)?, root.expires_at),
         };
         string.stored_length = Some(string.length());
         Ok(string)
@@ -96,11 +97,11 @@ impl StringEditor {
         cx: &mut Context<'_, '_>,
         id: CollectionId,
     ) -> Result<Content, CommandError> {
-        let stored = self.stored.insert(LongString::open(cx, id)?);
+        let stored = self.stored.insert(ChunkedString::open(cx, id)?);
         if !stored.has_fragments() {
             return Ok(Content::Divided(PartiallyLoadedString::new_unloaded(stored.length)));
         }
-        let (bytes, fragments) = stored.fragments(cx)?;
+        let (bytes, fragments) = stored.read_fragments(cx)?;
         self.fragments = fragments;
         Ok(Content::Whole(bytes))
     }
@@ -144,11 +145,10 @@ impl StringEditor {
             written.push(at..at + bytes.len());
         }
         if let Content::Whole(value) = &self.content {
-            // Only `replace_with_shifted` preserves the fragment layout. Any other write replaces
+            // Only `replace_contents` preserves the fragment layout. Any other write replaces
             // it.
             (self.stored, self.fragments) = (None, Vec::new());
-            if self.stored_length > Some(MAX_REWRITTEN_LENGTH) || at + bytes.len() > LONGEST_CREATED
-            {
+            if self.stored_length > Some(MAX_UNSPLIT_LENGTH) || at + bytes.len() > LONGEST_CREATED {
                 let needs_units = at < value.len() && value.len() <= LONGEST_IN_UNITS;
                 let length = if needs_units { UNIT } else { EXTENT };
                 self.content = Content::Divided(PartiallyLoadedString::from_bytes(value, length));
@@ -164,7 +164,7 @@ impl StringEditor {
 
     /// Replaces the contents with a similar string in which many bytes have shifted to other
     /// offsets.
-    pub fn replace_with_shifted(&mut self, new: Vec<u8>) {
+    pub fn replace_contents(&mut self, new: Vec<u8>) {
         let old = match &mut self.content {
             Content::Whole(old) | Content::Shifted { old, .. } => std::mem::take(old),
             Content::Divided(_) => Vec::new(),
@@ -177,7 +177,7 @@ impl StringEditor {
     pub fn changed_bytes(&self) -> usize {
         match &self.content {
             Content::Whole(_) | Content::Shifted { .. } => 0,
-            Content::Divided(chunks) => chunks.changed_bytes(),
+            Content::Divided(chunks) => chunks.changed_byte_count(),
         }
     }
 
@@ -188,9 +188,13 @@ impl StringEditor {
             Content::Shifted { new: value, .. } => {
                 let tag = ValueTag::PLAIN;
                 let expires_at = self.expires_at;
-                DescribedChange::full_replacement(cx, key, Effect::Set { value, tag, expires_at })
+                ChangeCommands::full_replacement(
+                    cx,
+                    key,
+                    WriteEffect::Set { value, tag, expires_at },
+                )
             }
-            _ => DescribedChange::partial_update(cx, key, |it| match &self.written {
+            _ => ChangeCommands::partial_update(cx, key, |it| match &self.written {
                 // `SETRANGE` cannot create an empty string, so that case is replicated as a whole
                 // value.
                 Some(written) if self.length() > 0 => {
@@ -201,14 +205,14 @@ impl StringEditor {
                 _ => it.abandon(),
             }),
         };
-        change.write(cx, |cx| self.store(cx, key, event))
+        change.record_writes(cx, |cx| self.store(cx, key, event))
     }
 
     fn store(mut self, cx: &mut Context<'_, '_>, key: &[u8], event: &'static str) -> CommandResult {
         match &self.content {
             Content::Whole(value) => cx.string(key).set(value, self.expires_at, event),
             Content::Shifted { old, new } => {
-                if self.stored_length > Some(MAX_REWRITTEN_LENGTH)
+                if self.stored_length > Some(MAX_UNSPLIT_LENGTH)
                     && let Some(changed) = fragments::changed_fragments(old, &self.fragments, new)
                     && self.has_room(cx, key, changed.iter().copied())?
                 {
@@ -249,14 +253,15 @@ impl StringEditor {
         let keeps_length = cx.data().cluster.is_some() && Some(length) <= self.stored_length;
         // Only the changed chunks need room in the batch. Pass the full length only if the string
         // is too long, so that the check produces the length error.
-        cx.limits().check(key, if length > longest && !keeps_length { length } else { 0 })?;
-        cx.work_budget().expect_bytes(bytes)?;
+        cx.batch_limits()
+            .check_write(key, if length > longest && !keeps_length { length } else { 0 })?;
+        cx.work_budget().declare_bytes_to_copy(bytes)?;
         if count > CHUNKS_ON_WORKER {
-            cx.work_budget().expect_long_work()?;
+            cx.work_budget().declare_slow_operation()?;
         }
         // Allow for the string's two metadata records (root and owner), both of which contain the
         // key.
-        cx.limits().has_room_for_elements(count + 2, bytes + 2 * key.len())
+        cx.batch_limits().has_room_for_elements(count + 2, bytes + 2 * key.len())
     }
 
     fn store_chunks<'a>(
@@ -303,13 +308,13 @@ pub(super) fn stage_chunks<'a>(
     (id, part): (CollectionId, CollectionPart),
     chunks: impl Iterator<Item = ([u8; 8], &'a [u8])>,
 ) {
-    cx.work_budget().stay_on_thread();
+    cx.work_budget().mark_not_restartable();
     let state = cx.queue();
     for (suffix, value) in chunks {
         state.stage_element(&id.element_key(part, &suffix), Some(value));
     }
     // Invalidate the cached summary, because the number of chunks may have changed.
-    state.drop_summary(id);
-    let batch = state.open_batch();
-    cx.depend_on(batch);
+    state.invalidate_summary(id);
+    let batch = state.open_batch_id();
+    cx.add_commit_dependency(batch);
 }

@@ -44,7 +44,7 @@ fn examine(cx: &Context<'_, '_>, key: &[u8], opening: KeyOpenMode) -> CommandRes
     // As in Redis, the names of all keys are visible to every user.
     let is_exempt = cx.caller.sender.is_trusted() || cx.spec.is_about_all_keys;
     let user = cx.caller.login.cached_user();
-    match is_exempt || user.permits_opening(cx.spec, key, opening) {
+    match is_exempt || user.permits_key_access(cx.spec, key, opening) {
         true => Ok(()),
         false => Err(NO_PERMISSION),
     }

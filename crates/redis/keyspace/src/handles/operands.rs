@@ -13,13 +13,15 @@
 use std::cmp::Reverse;
 use std::ops::ControlFlow;
 
-use aryavarth_types::elements::{CollectionPart, MAX_NAME, PrimaryPartRange, unpack_score};
+use aryavarth_types::elements::{
+    CollectionPart, MAX_ELEMENT_NAME_LENGTH, PrimaryPartRange, unpack_score,
+};
 use aryavarth_types::set::Set;
 use aryavarth_types::sorted_set::SortedSet;
 use aryavarth_types::table::InsertionOrderedMap;
 use aryavarth_types::types::{Collection, ValueType};
 
-use super::collections::{FoundCollection, MALFORMED};
+use super::collections::{CollectionLookup, MALFORMED};
 use super::elements::{CollectionRoot, Elements};
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
@@ -153,8 +155,8 @@ impl Operand {
             Some(Members::Scored(members))
         })?;
         Ok(match found {
-            FoundCollection::Missing => Operand::default(),
-            FoundCollection::Small(members) => {
+            CollectionLookup::Missing => Operand::default(),
+            CollectionLookup::Small(members) => {
                 let members = members.ok_or(MALFORMED)?;
                 let length = match &members {
                     Members::Plain(set) => set.len(),
@@ -164,7 +166,7 @@ impl Operand {
                 cx.check_memory()?;
                 Operand { members, length }
             }
-            FoundCollection::Large(root) => {
+            CollectionLookup::Large(root) => {
                 let length = Elements::open_parts(cx, root.id, NAMES).len()? as usize;
                 Operand { members: Members::Large { root, searches: 0 }, length }
             }
@@ -182,8 +184,8 @@ impl Operand {
             Members::Scored(members) => Ok(members.find(member).map(|row| members.value_at(row))),
             Members::Large { root, searches } if *searches < self.length => {
                 *searches += 1;
-                cx.work_budget().count_element()?;
-                if member.len() > MAX_NAME {
+                cx.work_budget().record_element_read()?;
+                if member.len() > MAX_ELEMENT_NAME_LENGTH {
                     return Ok(None);
                 }
                 let key = root.id.named_element_key(CollectionPart::Names, member);
@@ -235,9 +237,10 @@ impl Operand {
             }
             Members::Large { root, .. } => {
                 let count = self.length.min(most);
-                cx.work_budget().expect_elements(count as u64)?;
-                let mut walk =
-                    Elements::open_parts(cx, root.id, NAMES).walk_all().with_size_hint(count);
+                cx.work_budget().declare_element_reads(count as u64)?;
+                let mut walk = Elements::open_parts(cx, root.id, NAMES)
+                    .full_scan_cursor()
+                    .with_size_hint(count);
                 while let Some(element) =
                     walk.next_buffered(&mut Elements::open_parts(cx, root.id, NAMES))?
                 {

@@ -31,7 +31,7 @@ pub struct PageRequest {
 impl PageRequest {
     /// Returns the key suffix at which the page starts in a large collection, or `None` if the
     /// cursor is past the end.
-    pub(super) fn first_suffix(self) -> Option<[u8; 4]> {
+    pub(super) fn start_key_suffix(self) -> Option<[u8; 4]> {
         u32::try_from(self.cursor).ok().map(u32::to_be_bytes)
     }
 

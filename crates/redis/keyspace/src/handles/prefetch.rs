@@ -35,7 +35,7 @@ pub fn prefetch_elements<'a>(
     for (key, name) in named.filter(|(_, name)| name.len() <= LONGEST_NAME).take(starts.len()) {
         let id = match last {
             Some((known, id)) if known == key => id,
-            _ if !access.reader.has_inline_value_within(key, LONGEST_ROOT) => None,
+            _ if !access.reader.has_small_inline_value(key, LONGEST_ROOT) => None,
             _ => access.reader.read(key, collection_of).ok().flatten().flatten(),
         };
         last = Some((key, id));

@@ -8,10 +8,10 @@ use aryavarth_types::sorted_set::SortedSet;
 use aryavarth_write_path::QueueState;
 
 use super::access::DataAccess;
-use super::collections::FoundCollection;
+use super::collections::CollectionLookup;
 use super::context::{CallState, Context};
 use super::elements::Elements;
-use super::list::large::{LargeList, position_of};
+use super::list::large::{LargeList, item_position};
 use super::ranked::LargeSortedSet;
 use crate::error::{CommandError, CommandResult};
 
@@ -22,7 +22,7 @@ const SMALL: CommandError = CommandError::text("ERR the value has no records for
 pub struct TestProbe<'h, 'c, 's>(pub &'h mut Context<'c, 's>);
 
 impl<'h, 'c, 's> TestProbe<'h, 'c, 's> {
-    pub fn access(self) -> &'h mut DataAccess<'s> {
+    pub fn data_access(self) -> &'h mut DataAccess<'s> {
         self.0.access
     }
 
@@ -34,7 +34,7 @@ impl<'h, 'c, 's> TestProbe<'h, 'c, 's> {
         self.0.queue()
     }
 
-    pub fn write_together(
+    pub fn write_atomically(
         self,
         work: impl FnOnce(&mut Context<'c, 's>) -> CommandResult,
     ) -> CommandResult {
@@ -42,12 +42,12 @@ impl<'h, 'c, 's> TestProbe<'h, 'c, 's> {
     }
 
     /// Writes a value of any length as one record.
-    pub fn write_record(self, key: &[u8], effect: aryavarth::Effect<'_>) -> CommandResult {
+    pub fn write_record(self, key: &[u8], effect: aryavarth::WriteEffect<'_>) -> CommandResult {
         self.0.write(key, effect, &[])
     }
 
     /// Returns the ID of the large collection at `key`.
-    pub fn collection(&mut self, key: &[u8]) -> Result<CollectionId> {
+    pub fn collection_id(&mut self, key: &[u8]) -> Result<CollectionId> {
         self.0
             .find(key, |entry| CollectionId::from_record(entry.tag, entry.value))?
             .flatten()
@@ -55,13 +55,13 @@ impl<'h, 'c, 's> TestProbe<'h, 'c, 's> {
     }
 
     /// Returns a range of items from a large list, read in one pass.
-    pub fn items(
+    pub fn read_list_range(
         mut self,
         key: &[u8],
         places: Range<usize>,
         first: ListEnd,
     ) -> Result<Vec<Vec<u8>>> {
-        let id = self.collection(key)?;
+        let id = self.collection_id(key)?;
         let mut items = Vec::new();
         Elements::open::<List>(self.0, id).for_each_in_range(
             CollectionPart::Items,
@@ -76,13 +76,13 @@ impl<'h, 'c, 's> TestProbe<'h, 'c, 's> {
     }
 
     /// Returns the items of a large list by stepping from each item to its neighbor.
-    pub fn items_by_stepping(mut self, key: &[u8], first: ListEnd) -> Result<Vec<Vec<u8>>> {
-        let id = self.collection(key)?;
+    pub fn read_items_one_by_one(mut self, key: &[u8], first: ListEnd) -> Result<Vec<Vec<u8>>> {
+        let id = self.collection_id(key)?;
         let mut list = Elements::open::<List>(self.0, id);
         let mut items = Vec::new();
-        let mut next = list.first_or_last(CollectionPart::Items, first)?;
+        let mut next = list.boundary_element(CollectionPart::Items, first)?;
         while let Some(item) = next {
-            next = list.neighbor(CollectionPart::Items, item.suffix(), first)?;
+            next = list.adjacent_element(CollectionPart::Items, item.suffix(), first)?;
             items.push(item.value);
         }
         Ok(items)
@@ -90,23 +90,23 @@ impl<'h, 'c, 's> TestProbe<'h, 'c, 's> {
 
     /// Tries to read `count` named elements from a large list, which has none, to exercise the
     /// error path.
-    pub fn read_names(mut self, key: &[u8], count: u64) -> CommandResult {
-        let id = self.collection(key)?;
+    pub fn read_element_names(mut self, key: &[u8], count: u64) -> CommandResult {
+        let id = self.collection_id(key)?;
         Elements::open::<List>(self.0, id).for_each_name_and_value(count, |_, _| ())
     }
 
     /// Returns the number of members that a large sorted set yields for a range of ranks.
     pub fn count_members(self, key: &[u8], ranks: Range<usize>) -> Result<usize> {
-        let FoundCollection::Large(root) = self.0.collections().find_decoded::<SortedSet>(key)?
+        let CollectionLookup::Large(root) = self.0.collections().find_decoded::<SortedSet>(key)?
         else {
             return Err(SMALL);
         };
-        Ok(LargeSortedSet::open(self.0, root).members_at(ranks)?.len())
+        Ok(LargeSortedSet::open(self.0, root).members_in_rank_range(ranks)?.len())
     }
 
     /// Returns the stored position of the item at one end of a large list.
-    pub fn position(self, key: &[u8], end: ListEnd) -> Result<u64> {
-        position_of(&self.list(key)?.peek_end(end, 1)?[0])
+    pub fn list_end_position(self, key: &[u8], end: ListEnd) -> Result<u64> {
+        item_position(&self.list(key)?.peek_end(end, 1)?[0])
     }
 
     /// Simulates data loss by removing the first items of a large list without updating its root.
@@ -117,7 +117,7 @@ impl<'h, 'c, 's> TestProbe<'h, 'c, 's> {
     }
 
     fn list(self, key: &[u8]) -> Result<LargeList<'h, 'c, 's>> {
-        let FoundCollection::Large(root) = self.0.collections().find_decoded::<List>(key)? else {
+        let CollectionLookup::Large(root) = self.0.collections().find_decoded::<List>(key)? else {
             return Err(SMALL);
         };
         Ok(LargeList::open(self.0, root))

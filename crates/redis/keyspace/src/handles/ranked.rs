@@ -3,7 +3,8 @@
 use std::ops::Range;
 
 use aryavarth_types::elements::{
-    CollectionPart, Element, name_suffix, pack_score, score_and_member, score_suffix, unpack_score,
+    CollectionPart, Element, decode_score_suffix, encode_name_suffix, encode_score_suffix,
+    pack_score, unpack_score,
 };
 use aryavarth_types::list::ListEnd;
 use aryavarth_types::sorted_set::SortedSet;
@@ -37,14 +38,14 @@ impl RankLookup for SortedSet {
     }
 
     fn places_of_scores(&mut self, interval: &Interval<f64>) -> Result<Range<usize>, CommandError> {
-        Ok(SortedSet::ranks_by_score(self, interval))
+        Ok(SortedSet::rank_range_by_score(self, interval))
     }
 
     fn places_of_members(
         &mut self,
         interval: &Interval<&[u8]>,
     ) -> Result<Range<usize>, CommandError> {
-        Ok(SortedSet::ranks_by_member(self, interval))
+        Ok(SortedSet::rank_range_by_lex(self, interval))
     }
 }
 
@@ -71,16 +72,21 @@ impl<'e, 'c, 's> LargeSortedSet<'e, 'c, 's> {
 
     /// Returns the rank and score of `member`, if it exists.
     pub fn rank_and_score(&mut self, member: &[u8]) -> Result<Option<(usize, f64)>, CommandError> {
-        let Some(score) = self.elements.get(CollectionPart::Names, &name_suffix(member))? else {
+        let Some(score) = self.elements.get(CollectionPart::Names, &encode_name_suffix(member))?
+        else {
             return Ok(None);
         };
         let score = unpack_score(score.as_slice().try_into().map_err(|_| MALFORMED)?);
-        let place = self.elements.rank(CollectionPart::Scores, &score_suffix(score, member))?;
+        let place =
+            self.elements.rank(CollectionPart::Scores, &encode_score_suffix(score, member))?;
         Ok(Some((place as usize, score)))
     }
 
     /// Returns the members in a range of ranks, which must be within bounds.
-    pub fn members_at(&mut self, places: Range<usize>) -> Result<SortedSet, CommandError> {
+    pub fn members_in_rank_range(
+        &mut self,
+        places: Range<usize>,
+    ) -> Result<SortedSet, CommandError> {
         if places.is_empty() {
             return Ok(SortedSet::default());
         }
@@ -89,18 +95,18 @@ impl<'e, 'c, 's> LargeSortedSet<'e, 'c, 's> {
         self.cache_extreme_score(&found[0], places.start, end)?;
         let members = found
             .iter()
-            .map(|it| score_and_member(it.suffix()).map(|(score, member)| (member, score)));
+            .map(|it| decode_score_suffix(it.suffix()).map(|(score, member)| (member, score)));
         members.collect::<Option<_>>().ok_or(MALFORMED)
     }
 
     /// Returns the [`CollectionPart::Scores`] element at the given rank, which must be within
     /// bounds.
-    pub fn member_at(&mut self, place: usize) -> Result<Element, CommandError> {
+    pub fn member_at_rank(&mut self, place: usize) -> Result<Element, CommandError> {
         let places = place..place + 1;
         let end = self.nearer_end(&(place..place + 1))?;
         let found = self
             .elements
-            .walk_index_range(CollectionPart::Scores, &places, end)?
+            .index_range_cursor(CollectionPart::Scores, &places, end)?
             .first(&mut self.elements)?;
         let found = found.ok_or(MALFORMED)?;
         self.cache_extreme_score(&found, place, end).map(|()| found)
@@ -125,8 +131,8 @@ impl<'e, 'c, 's> LargeSortedSet<'e, 'c, 's> {
         let score = u64::from_be_bytes(*element.suffix().first_chunk().ok_or(MALFORMED)?);
         let (first, last) = self.elements.end_positions()?.unwrap_or((0, u64::MAX));
         match end {
-            ListEnd::Right => self.elements.cache_ends(Some((first, score))),
-            ListEnd::Left if start == 0 => self.elements.cache_ends(Some((score, last))),
+            ListEnd::Right => self.elements.cache_end_positions(Some((first, score))),
+            ListEnd::Left if start == 0 => self.elements.cache_end_positions(Some((score, last))),
             ListEnd::Left => Ok(()),
         }
     }
@@ -142,7 +148,7 @@ fn above(score: f64) -> Vec<u8> {
 pub(crate) type SuffixRange = (Vec<u8>, Option<Vec<u8>>);
 
 /// Returns the range of key suffixes for the scores in `interval`, or `None` if it is empty.
-pub(crate) fn score_suffixes(interval: &Interval<f64>) -> Option<SuffixRange> {
+pub(crate) fn score_suffix_range(interval: &Interval<f64>) -> Option<SuffixRange> {
     suffixes(interval, |score| pack_score(score).to_vec(), above)
 }
 
@@ -173,20 +179,20 @@ impl RankLookup for LargeSortedSet<'_, '_, '_> {
     }
 
     fn places_of_scores(&mut self, interval: &Interval<f64>) -> Result<Range<usize>, CommandError> {
-        self.places(score_suffixes(interval))
+        self.places(score_suffix_range(interval))
     }
 
     fn places_of_members(
         &mut self,
         interval: &Interval<&[u8]>,
     ) -> Result<Range<usize>, CommandError> {
-        let Some(first) = self.elements.first_or_last(CollectionPart::Scores, ListEnd::Left)?
+        let Some(first) = self.elements.boundary_element(CollectionPart::Scores, ListEnd::Left)?
         else {
             return Ok(0..0);
         };
-        let (score, _) = score_and_member(first.suffix()).ok_or(MALFORMED)?;
-        let behind = |member: &[u8]| [&score_suffix(score, member)[..], &[0]].concat();
-        let suffixes = suffixes(interval, |member| score_suffix(score, member), behind);
+        let (score, _) = decode_score_suffix(first.suffix()).ok_or(MALFORMED)?;
+        let behind = |member: &[u8]| [&encode_score_suffix(score, member)[..], &[0]].concat();
+        let suffixes = suffixes(interval, |member| encode_score_suffix(score, member), behind);
         self.places(suffixes)
     }
 }

@@ -3,20 +3,20 @@
 
 use std::sync::atomic::Ordering;
 
-use aryavarth::{Effect, EntryRef, Sequence, UnixMillis, ValuePart, with_max_record_length};
+use aryavarth::{EntryRef, Sequence, UnixMillis, ValuePart, WriteEffect, with_max_record_length};
 use aryavarth_acl::KeyOpenMode;
-use aryavarth_acl::spec::Properties;
+use aryavarth_acl::spec::CommandProperties;
 use aryavarth_acl::spec::flags::Flags;
-use aryavarth_base::containment::uncontained_read;
+use aryavarth_base::containment::read_without_containment;
 use aryavarth_base::heap::UnmeteredGuard;
 use aryavarth_settings::KeyEvents;
 use aryavarth_types::types;
 
 use super::context::{CommandMode, Context, LARGE_VALUE_BYTES, Value};
-use super::copies::copy;
+use super::copies::copy_within_budget;
 use crate::error::{CommandError, CommandResult, RestartReason};
 use crate::eviction::AccessTrackingMode;
-use crate::handles::access::{DataAccess, KeyView, is_hidden};
+use crate::handles::access::{DataAccess, KeyView, is_hidden_by_expiry};
 
 impl Context<'_, '_> {
     /// Calls `take` with the entry of `key`, or returns `None` if the key does not exist. If `take`
@@ -31,7 +31,7 @@ impl Context<'_, '_> {
         take: impl FnMut(EntryRef<'_>) -> R,
     ) -> Result<Option<R>, CommandError> {
         let answer = self.look_up(key, take)?;
-        Ok(self.count_lookup(key, answer))
+        Ok(self.record_hit_or_miss(key, answer))
     }
 
     /// Like [`open_for_read`](Context::open_for_read), but `take` may receive only the first 32
@@ -42,12 +42,12 @@ impl Context<'_, '_> {
         take: impl FnMut(EntryRef<'_>, usize) -> R,
     ) -> Result<Option<R>, CommandError> {
         let answer = self.look_up_value_prefix(key, take)?;
-        Ok(self.count_lookup(key, answer))
+        Ok(self.record_hit_or_miss(key, answer))
     }
 
     /// Like [`look_up_value_prefix`](Context::look_up_value_prefix), but for any part of the value.
     /// The key counts as accessed only if `take` returns `Some`.
-    pub(super) fn look_up_value_part<R>(
+    pub(super) fn look_up_value_range<R>(
         &mut self,
         key: &[u8],
         part: ValuePart<'_>,
@@ -58,20 +58,20 @@ impl Context<'_, '_> {
 
     /// Records a keyspace hit or miss, and returns `answer` unchanged.
     #[inline]
-    pub(super) fn count_lookup<R>(&mut self, key: &[u8], answer: Option<R>) -> Option<R> {
+    pub(super) fn record_hit_or_miss<R>(&mut self, key: &[u8], answer: Option<R>) -> Option<R> {
         let is_counted = self.spec.flags.contains(Flags::READONLY) || self.spec.counts_hits;
         if is_counted {
-            let is_new = self.access.tally.count_and_check_new();
+            let is_new = self.access.tally.register_event();
             if is_new {
                 self.access.lookups.record_lookup(&answer);
             }
             // A restarted script or transaction must publish the miss again, because its earlier
             // events were discarded.
             if answer.is_none()
-                && self.access.data.enabled_key_events().publishes(KeyEvents::MISS)
+                && self.access.data.enabled_key_events().should_publish(KeyEvents::MISS)
                 && (is_new || self.mode == CommandMode::Transaction)
             {
-                self.access.data.publish_miss(self.access.database, key);
+                self.access.data.publish_key_miss(self.access.database, key);
             }
         }
         answer
@@ -120,7 +120,7 @@ impl Context<'_, '_> {
 
     /// Records an access to `key`, so that other keys are evicted before it.
     pub(super) fn record_key_access(&self, key: &[u8]) {
-        let is_touch = self.spec.has(Properties::ALWAYS_TOUCHES);
+        let is_touch = self.spec.has_property(CommandProperties::ALWAYS_TOUCHES);
         let is_silent = self.caller.flags.no_touch.load(Ordering::Relaxed) && !is_touch;
         if !self.spec.leaves_keys_unused && !is_silent {
             self.data().eviction.uses.record_access(self.keyspace(), key);
@@ -187,19 +187,19 @@ impl Context<'_, '_> {
     ) -> Result<Option<R>, CommandError> {
         let hidden_until = self.access.expiry_cutoff();
         let mut take = |mut entry: EntryRef<'_>, length| {
-            if is_hidden(entry.expires_at, hidden_until) {
+            if is_hidden_by_expiry(entry.expires_at, hidden_until) {
                 return None;
             }
             entry.expires_at = types::key_deadline(entry.tag, entry.value, entry.expires_at);
             Some(take(entry, length))
         };
-        if self.sees_uncommitted() {
+        if self.sees_uncommitted_writes() {
             let keyspace = self.access.keyspace.number();
-            let (state, reader) = self.access.queue_and_reader(self.call.queue_id);
-            if let Some(uncommitted) = state.find_uncommitted(keyspace, key) {
+            let (state, reader) = self.access.lock_queue_with_reader(self.call.queue_id);
+            if let Some(uncommitted) = state.find_uncommitted_write(keyspace, key) {
                 let batch = uncommitted.batch;
                 let answer = match uncommitted.effect {
-                    Effect::Set { value, tag, expires_at }
+                    WriteEffect::Set { value, tag, expires_at }
                         if expires_at.is_none_or(|at| at > reader.now()) =>
                     {
                         let version = Sequence(0);
@@ -210,7 +210,7 @@ impl Context<'_, '_> {
                     }
                     _ => None,
                 };
-                self.depend_on(batch);
+                self.add_commit_dependency(batch);
                 return Ok(answer);
             }
         }
@@ -219,23 +219,23 @@ impl Context<'_, '_> {
             // A lookup may fill the record cache, which has its own budget, so do not charge that
             // memory to the command.
             let exemption = UnmeteredGuard::begin();
-            let found = uncontained_read(|caller| {
+            let found = read_without_containment(|caller| {
                 let mut take = |entry: EntryRef<'_>, length| {
-                    caller.run_in_caller_state(|| exemption.run_metered(|| take(entry, length)))
+                    caller.run_with_saved_state(|| exemption.run_metered(|| take(entry, length)))
                 };
                 let DataAccess { snapshot, attempt, reader, keyspace, .. } = &*self.access;
                 match snapshot {
                     None => with_max_record_length(longest, || {
                         attempt.disk_wait_policy().during(|| match part {
                             None => reader.read(key, |it| take(it, it.value.len())),
-                            Some(part) => reader.read_part(key, part, take),
+                            Some(part) => reader.read_partial_value(key, part, take),
                         })
                     }),
                     Some(snapshot) => {
                         // Repeat the read on the live store, which remembers that it has verified
                         // this record. The next command can then read it without moving to a
                         // background thread.
-                        part.map(|part| reader.read_part(key, part, |_, _| ()));
+                        part.map(|part| reader.read_partial_value(key, part, |_, _| ()));
                         snapshot.read_entry(keyspace, key, |it| take(it, it.value.len()))
                     }
                 }
@@ -282,7 +282,10 @@ impl Context<'_, '_> {
     /// must not be duplicated. See also
     /// [`whole_value`](crate::handles::collections::Collections::whole_value).
     pub(super) fn stored_value(&mut self, key: &[u8]) -> Result<Option<Value>, CommandError> {
-        self.with_memory_meter(|cx, memory| cx.read(key, |entry| copy(entry, memory)))?.transpose()
+        self.with_memory_meter(|cx, memory| {
+            cx.read(key, |entry| copy_within_budget(entry, memory))
+        })?
+        .transpose()
     }
 
     pub fn exists(&mut self, key: &[u8]) -> Result<bool, CommandError> {

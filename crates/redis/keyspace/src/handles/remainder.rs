@@ -14,10 +14,10 @@ use crate::Data;
 
 /// Minimum number of removed elements for which rewriting the rest of the collection is considered
 /// as an alternative to tombstones.
-pub(super) const MANY_REMOVALS: usize = 1000;
+pub(super) const MIN_REMOVALS_FOR_REWRITE: usize = 1000;
 /// Approximate size of an element's tombstone in bytes, which is also the overhead of any element
 /// record.
-pub(super) const TOMBSTONE: usize = 56;
+pub(super) const TOMBSTONE_BYTES: usize = 56;
 /// Approximate overhead of an element within a block, in bytes.
 const IN_BLOCK: usize = 8;
 
@@ -28,11 +28,11 @@ pub(super) fn is_disk_space_low(data: &Data) -> bool {
 
 /// Returns whether rewriting `kept` elements takes less space than tombstones for `removed`
 /// elements, given a typical element `size` in bytes.
-pub(super) fn is_rewrite_smaller(kept: usize, removed: usize, size: usize) -> bool {
+pub(super) fn is_rewrite_cheaper_than_delete(kept: usize, removed: usize, size: usize) -> bool {
     let in_record = match size {
         ..=blocks::MAX_BLOCK_ITEM_LENGTH => blocks::MAX_BLOCK_LENGTH / (size + IN_BLOCK),
         _ => 1,
     };
-    let tombstones = |elements: usize| elements.div_ceil(in_record) * TOMBSTONE;
+    let tombstones = |elements: usize| elements.div_ceil(in_record) * TOMBSTONE_BYTES;
     kept * (size + IN_BLOCK) + tombstones(kept) < tombstones(removed)
 }

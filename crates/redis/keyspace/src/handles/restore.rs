@@ -10,7 +10,7 @@ use aryavarth_types::{json, types};
 
 use super::context::Value;
 use super::document::check_loadable;
-use super::key::OnExistingKey;
+use super::key::ExistingKeyPolicy;
 use super::write::Event;
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
@@ -31,16 +31,16 @@ pub(super) fn restore(
     cx: &mut Context<'_, '_>,
     key: &[u8],
     payload: &[u8],
-    if_taken: OnExistingKey,
+    if_taken: ExistingKeyPolicy,
     deadline: impl FnOnce(CurrentTime) -> Result<Option<UnixMillis>, CommandError>,
 ) -> CommandResult {
     // Move long payloads to another thread, so that they do not delay this worker's other clients.
-    cx.work_budget().expect_elements((payload.len() / BYTES_OF_ELEMENT) as u64)?;
-    if if_taken == OnExistingKey::Keep && cx.exists(key)? {
+    cx.work_budget().declare_element_reads((payload.len() / BYTES_OF_ELEMENT) as u64)?;
+    if if_taken == ExistingKeyPolicy::Keep && cx.exists(key)? {
         return Err(CommandError::text("BUSYKEY Target key name already exists."));
     }
     let expires_at = deadline(cx.ttl_base_time())?;
-    let mut charge = cx.data().start_memory_charge(cx.caller.sender);
+    let mut charge = cx.data().new_memory_charge(cx.caller.sender);
     let (tag, bytes) = unpack(cx, payload, &mut charge)?;
     if let Some(text) = json::document_text(tag, &bytes) {
         check_loadable(cx, text.len())?;
@@ -65,7 +65,9 @@ fn unpack(
         Some(Err(_)) => return Err(CommandError::from_reason(DumpError::VersionOrChecksum)),
         // Reject a payload that holds only a large collection's metadata, because the elements it
         // points to are not included.
-        Some(Ok((tag, bytes))) => types::validate_stored(tag, bytes).ok().map(|bytes| (tag, bytes)),
+        Some(Ok((tag, bytes))) => {
+            types::validate_stored_value(tag, bytes).ok().map(|bytes| (tag, bytes))
+        }
     };
     unpacked.ok_or_else(|| CommandError::from_reason(DumpError::Format))
 }
@@ -91,7 +93,7 @@ fn decode(
             needed <= most && charge.try_charge(bytes)
         });
         if decoded == Err(DumpError::Memory) && needed > most && most == MAX_UNPACKED_ON_WORKER {
-            cx.work_budget().expect_elements((needed / BYTES_OF_ELEMENT) as u64)?;
+            cx.work_budget().declare_element_reads((needed / BYTES_OF_ELEMENT) as u64)?;
             // Keep an explicit cap, because commands from a replication source or a file are exempt
             // from the client memory budget.
             (most, needed) = ((cx.data().memory.input_limit() as usize).max(most + 1), 0);
@@ -100,7 +102,7 @@ fn decode(
         // Report these as limits of this server, because the Redis that wrote the payload could
         // read it.
         if let Err(error @ (DumpError::Memory | DumpError::Unsupported)) = &decoded {
-            return Err(CommandError::from_reason(error).into_limit());
+            return Err(CommandError::from_reason(error).into_limit_error());
         }
         let mut object = decoded.map_err(CommandError::from_reason)?;
         let clock = cx.data().store.clock();

@@ -9,7 +9,7 @@
 //!
 //! The loaded subset, called a selection, behaves like an ordinary in-memory collection, so one
 //! implementation of a command serves both small and large values. The most frequent commands, such
-//! as `SADD`, use [`NamedElements`], which avoids building a selection for a single name.
+//! as `SADD`, use [`ElementsByName`], which avoids building a selection for a single name.
 
 mod named;
 
@@ -17,26 +17,27 @@ use std::ops::Range;
 
 use aryavarth::{EntryRef, UnixMillis};
 use aryavarth_types::elements::{
-    CompactState, ElementList, MAX_NAME, name_from_suffix, name_suffix, split_deadline, suffix,
+    CompactState, ElementList, MAX_ELEMENT_NAME_LENGTH, decode_name_suffix, encode_name_suffix,
+    split_deadline, suffix,
 };
 use aryavarth_types::sorted_set::SortedSet;
 use aryavarth_types::types::{NamedCollection, StoredCollection};
 
-pub use self::named::NamedElements;
-use super::changes::DescribedChange;
-use super::collections::{FoundCollection, MALFORMED};
+pub use self::named::ElementsByName;
+use super::changes::ChangeCommands;
+use super::collections::{CollectionLookup, MALFORMED};
 use super::difference::{ElementDiff, split_into_elements};
 use super::elements::{CollectionRoot, Elements, random};
 use super::page::{PageRequest, ScanPaging};
 use super::ranked::{LargeSortedSet, RankLookup};
-use super::remainder::{self, MANY_REMOVALS};
+use super::remainder::{self, MIN_REMOVALS_FOR_REWRITE};
 use super::write::{DEL, Event};
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
 
 /// Specifies which elements a command needs loaded. It may receive others as well.
 #[derive(Clone, Copy, Debug)]
-pub enum NeededElements<'n> {
+pub enum ElementSelector<'n> {
     All,
     /// The elements with these names.
     Named(&'n [&'n [u8]]),
@@ -46,7 +47,7 @@ pub enum NeededElements<'n> {
 
 /// The loaded subset of a collection, which a command can modify and then save.
 #[derive(Debug, Default)]
-pub struct Selection<C> {
+pub struct PartialCollection<C> {
     pub value: C,
     /// The deadline of the key.
     pub expires_at: Option<UnixMillis>,
@@ -66,16 +67,16 @@ impl OriginalElements {
     /// Returns the names of the selected elements.
     fn names<C: NamedCollection>(&self) -> Vec<&[u8]> {
         let main = self.elements.iter().filter(|((part, _), _)| [C::MAIN, C::LAST].contains(part));
-        main.map(|((_, suffix), _)| name_from_suffix(suffix)).collect()
+        main.map(|((_, suffix), _)| decode_name_suffix(suffix)).collect()
     }
 }
 
-impl<C: NamedCollection> Selection<C> {
+impl<C: NamedCollection> PartialCollection<C> {
     /// Wraps elements loaded from a large collection, remembering their original state.
-    fn of_large(root: CollectionRoot, value: C) -> Result<Selection<C>, CommandError> {
+    fn of_large(root: CollectionRoot, value: C) -> Result<PartialCollection<C>, CommandError> {
         let elements = split_into_elements(&value).ok_or(MALFORMED)?;
         let large = Some(OriginalElements { root, elements });
-        Ok(Selection { value, expires_at: root.expires_at, large })
+        Ok(PartialCollection { value, expires_at: root.expires_at, large })
     }
 
     /// Returns whether the collection's key does not exist.
@@ -85,11 +86,12 @@ impl<C: NamedCollection> Selection<C> {
 
     /// Returns the length of a single value that would take as much room in a batch as the pending
     /// changes.
-    pub fn written_length(&self) -> usize {
+    pub fn pending_write_bytes(&self) -> usize {
         if let Some(before) = &self.large
             && let Some(new) = split_into_elements(&self.value)
         {
-            return ElementDiff::between(before.elements.iter(), new.iter()).equivalent_value_len();
+            return ElementDiff::between(before.elements.iter(), new.iter())
+                .estimated_write_bytes();
         }
         let mut bytes = Vec::new();
         self.value.encode(&mut bytes);
@@ -101,28 +103,28 @@ impl<C: NamedCollection> Selection<C> {
 ///
 /// Reads fail with `WRONGTYPE` if the key has a value of another type, or if the store cannot be
 /// read. Writes fail as [`Context::put`] does.
-pub(crate) struct Selections<'h, 'c, 's> {
+pub(crate) struct PartialCollections<'h, 'c, 's> {
     pub(super) cx: &'h mut Context<'c, 's>,
 }
 
-impl Selections<'_, '_, '_> {
+impl PartialCollections<'_, '_, '_> {
     /// Loads the needed elements of a large collection.
     pub(in crate::handles) fn load_needed<C: NamedCollection>(
         &mut self,
         root: CollectionRoot,
-        needed: NeededElements<'_>,
+        needed: ElementSelector<'_>,
     ) -> Result<C, CommandError> {
         let mut elements = Elements::open::<C>(self.cx, root.id);
         match needed {
-            NeededElements::All => self.cx.collections().load_all(root),
-            NeededElements::Random(count) if count as u64 >= elements.len()? => {
+            ElementSelector::All => self.cx.collections().load_all(root),
+            ElementSelector::Random(count) if count as u64 >= elements.len()? => {
                 self.cx.collections().load_all(root)
             }
-            NeededElements::Named(names) => {
-                let possible = names.iter().filter(|name| name.len() <= MAX_NAME);
-                elements.load_by_suffixes(possible.map(|name| name_suffix(name)))
+            ElementSelector::Named(names) => {
+                let possible = names.iter().filter(|name| name.len() <= MAX_ELEMENT_NAME_LENGTH);
+                elements.load_by_suffixes(possible.map(|name| encode_name_suffix(name)))
             }
-            NeededElements::Random(count) => {
+            ElementSelector::Random(count) => {
                 C::gather(&mut random::sample(&mut elements, count)?.into_iter()).ok_or(MALFORMED)
             }
         }
@@ -133,29 +135,29 @@ impl Selections<'_, '_, '_> {
     pub(in crate::handles) fn select<C: NamedCollection>(
         &mut self,
         key: &[u8],
-        needed: NeededElements<'_>,
-    ) -> Result<Selection<C>, CommandError> {
+        needed: ElementSelector<'_>,
+    ) -> Result<PartialCollection<C>, CommandError> {
         match self.cx.collections().find_decoded::<C>(key)? {
-            FoundCollection::Missing => Ok(Selection::default()),
-            FoundCollection::Small(StoredCollection { value, expires_at }) => {
-                Ok(Selection { value, expires_at, large: None })
+            CollectionLookup::Missing => Ok(PartialCollection::default()),
+            CollectionLookup::Small(StoredCollection { value, expires_at }) => {
+                Ok(PartialCollection { value, expires_at, large: None })
             }
-            FoundCollection::Large(root) => {
-                Selection::of_large(root, self.load_needed(root, needed)?)
+            CollectionLookup::Large(root) => {
+                PartialCollection::of_large(root, self.load_needed(root, needed)?)
             }
         }
     }
 
-    /// Like [`select`](Selections::select), but for read-only commands.
+    /// Like [`select`](PartialCollections::select), but for read-only commands.
     pub(in crate::handles) fn read_selection<C: NamedCollection>(
         &mut self,
         key: &[u8],
-        needed: NeededElements<'_>,
+        needed: ElementSelector<'_>,
     ) -> Result<C, CommandError> {
         match self.cx.collections().find_decoded::<C>(key)? {
-            FoundCollection::Missing => Ok(C::default()),
-            FoundCollection::Small(stored) => Ok(stored.value),
-            FoundCollection::Large(root) => self.load_needed(root, needed),
+            CollectionLookup::Missing => Ok(C::default()),
+            CollectionLookup::Small(stored) => Ok(stored.value),
+            CollectionLookup::Large(root) => self.load_needed(root, needed),
         }
     }
 
@@ -173,9 +175,9 @@ impl Selections<'_, '_, '_> {
             C::find_packed(entry.value, name, now, &mut take)
         })?;
         let root = match found {
-            FoundCollection::Small(taken) => return Ok(taken),
-            FoundCollection::Large(root) if name.len() <= MAX_NAME => root,
-            FoundCollection::Large(_) | FoundCollection::Missing => return Ok(take(None)),
+            CollectionLookup::Small(taken) => return Ok(taken),
+            CollectionLookup::Large(root) if name.len() <= MAX_ELEMENT_NAME_LENGTH => root,
+            CollectionLookup::Large(_) | CollectionLookup::Missing => return Ok(take(None)),
         };
         let mut elements = Elements::open::<C>(self.cx, root.id);
         let key = root.id.named_element_key(C::MAIN, name);
@@ -192,13 +194,13 @@ impl Selections<'_, '_, '_> {
     pub(in crate::handles) fn with_packed_selection<C: NamedCollection, R>(
         &mut self,
         key: &[u8],
-        needed: NeededElements<'_>,
+        needed: ElementSelector<'_>,
         mut take: impl FnMut(&[u8]) -> R,
     ) -> Result<Option<R>, CommandError> {
         match self.cx.collections().find_collection(key, C::TYPE, |entry| take(entry.value))? {
-            FoundCollection::Missing => Ok(None),
-            FoundCollection::Small(taken) => Ok(Some(taken)),
-            FoundCollection::Large(root) => {
+            CollectionLookup::Missing => Ok(None),
+            CollectionLookup::Small(taken) => Ok(Some(taken)),
+            CollectionLookup::Large(root) => {
                 let mut bytes = Vec::new();
                 self.load_needed::<C>(root, needed)?.encode(&mut bytes);
                 Ok(Some(take(&bytes)))
@@ -216,13 +218,13 @@ impl Selections<'_, '_, '_> {
     ) -> Result<Option<R>, CommandError> {
         let whole = |entry: EntryRef<'_>| take(entry.value, ScanPaging::Whole);
         match self.cx.collections().find_collection(key, C::TYPE, whole)? {
-            FoundCollection::Missing => Ok(None),
-            FoundCollection::Small(taken) => Ok(Some(taken)),
-            FoundCollection::Large(root) if root.compact.is_some() => Ok(Some(take(
+            CollectionLookup::Missing => Ok(None),
+            CollectionLookup::Small(taken) => Ok(Some(taken)),
+            CollectionLookup::Large(root) if root.compact.is_some() => Ok(Some(take(
                 &self.cx.collections().packed_by_root(root)?.bytes,
                 ScanPaging::Whole,
             ))),
-            FoundCollection::Large(CollectionRoot { id, .. }) => {
+            CollectionLookup::Large(CollectionRoot { id, .. }) => {
                 let found = Elements::open::<C>(self.cx, id).scan_page(request)?;
                 let found = C::gather(&mut found.into_iter()).ok_or(MALFORMED)?;
                 let mut bytes = Vec::new();
@@ -238,23 +240,23 @@ impl Selections<'_, '_, '_> {
         &mut self,
         key: &[u8],
         places: impl FnOnce(&mut dyn RankLookup) -> Result<Range<usize>, CommandError>,
-    ) -> Result<(Selection<SortedSet>, Range<usize>), CommandError> {
+    ) -> Result<(PartialCollection<SortedSet>, Range<usize>), CommandError> {
         let (found, places) = self.find_rank_range(key, places)?;
         self.load_rank_range(found, places)
     }
 
     /// Looks up a sorted set and computes a rank range, without loading the members of a large set.
-    /// This is the first half of [`select_rank_range`](Selections::select_rank_range).
+    /// This is the first half of [`select_rank_range`](PartialCollections::select_rank_range).
     pub(in crate::handles) fn find_rank_range(
         &mut self,
         key: &[u8],
         places: impl FnOnce(&mut dyn RankLookup) -> Result<Range<usize>, CommandError>,
-    ) -> Result<(FoundCollection<StoredCollection<SortedSet>>, Range<usize>), CommandError> {
+    ) -> Result<(CollectionLookup<StoredCollection<SortedSet>>, Range<usize>), CommandError> {
         let mut found = self.cx.collections().find_decoded::<SortedSet>(key)?;
         let places = match &mut found {
-            FoundCollection::Missing => places(&mut SortedSet::default()),
-            FoundCollection::Small(stored) => places(&mut stored.value),
-            FoundCollection::Large(root) => places(&mut LargeSortedSet::open(self.cx, *root)),
+            CollectionLookup::Missing => places(&mut SortedSet::default()),
+            CollectionLookup::Small(stored) => places(&mut stored.value),
+            CollectionLookup::Large(root) => places(&mut LargeSortedSet::open(self.cx, *root)),
         };
         Ok((found, places?))
     }
@@ -263,17 +265,18 @@ impl Selections<'_, '_, '_> {
     /// range's indexes within the selection.
     pub(in crate::handles) fn load_rank_range(
         &mut self,
-        found: FoundCollection<StoredCollection<SortedSet>>,
+        found: CollectionLookup<StoredCollection<SortedSet>>,
         places: Range<usize>,
-    ) -> Result<(Selection<SortedSet>, Range<usize>), CommandError> {
+    ) -> Result<(PartialCollection<SortedSet>, Range<usize>), CommandError> {
         Ok(match found {
-            FoundCollection::Missing => (Selection::default(), places),
-            FoundCollection::Small(StoredCollection { value, expires_at }) => {
-                (Selection { value, expires_at, large: None }, places)
+            CollectionLookup::Missing => (PartialCollection::default(), places),
+            CollectionLookup::Small(StoredCollection { value, expires_at }) => {
+                (PartialCollection { value, expires_at, large: None }, places)
             }
-            FoundCollection::Large(root) => {
-                let value = LargeSortedSet::open(self.cx, root).members_at(places.clone())?;
-                (Selection::of_large(root, value)?, 0..places.len())
+            CollectionLookup::Large(root) => {
+                let value =
+                    LargeSortedSet::open(self.cx, root).members_in_rank_range(places.clone())?;
+                (PartialCollection::of_large(root, value)?, 0..places.len())
             }
         })
     }
@@ -283,20 +286,22 @@ impl Selections<'_, '_, '_> {
     pub(in crate::handles) fn save<C: NamedCollection>(
         &mut self,
         key: &[u8],
-        selection: &Selection<C>,
-        change: DescribedChange,
+        selection: &PartialCollection<C>,
+        change: ChangeCommands,
         event: Event,
     ) -> CommandResult {
-        change.write(self.cx, |cx| cx.selections().write_selection(key, selection, event))
+        change.record_writes(self.cx, |cx| {
+            cx.partial_collections().write_selection(key, selection, event)
+        })
     }
 
     fn write_selection<C: NamedCollection>(
         &mut self,
         key: &[u8],
-        selection: &Selection<C>,
+        selection: &PartialCollection<C>,
         event: Event,
     ) -> CommandResult {
-        let Selection { value, expires_at, large } = selection;
+        let PartialCollection { value, expires_at, large } = selection;
         let Some(before) = large else {
             return self.cx.collections().store(key, value, *expires_at, event);
         };
@@ -314,7 +319,7 @@ impl Selections<'_, '_, '_> {
             return rewrite(self.cx);
         };
         let difference = ElementDiff::between_lists(old, &new);
-        if new.is_empty() && old.len() > MANY_REMOVALS {
+        if new.is_empty() && old.len() > MIN_REMOVALS_FOR_REWRITE {
             let selected = before.names::<C>().len() as u64;
             if selected == Elements::open::<C>(self.cx, id).stored_len()? {
                 // Remove only the key, and leave its elements to the background sweep.
@@ -337,16 +342,16 @@ impl Selections<'_, '_, '_> {
         OriginalElements { root, elements }: &OriginalElements,
         difference: &ElementDiff<'_>,
     ) -> Result<bool, CommandError> {
-        if elements.len() < MANY_REMOVALS {
+        if elements.len() < MIN_REMOVALS_FOR_REWRITE {
             return Ok(false);
         }
         let removed = usize::try_from(-difference.element_count_delta(&[C::MAIN])).unwrap_or(0);
-        if removed < MANY_REMOVALS || !remainder::is_disk_space_low(self.cx.data()) {
+        if removed < MIN_REMOVALS_FOR_REWRITE || !remainder::is_disk_space_low(self.cx.data()) {
             return Ok(false);
         }
         let length = Elements::open::<C>(self.cx, root.id).stored_len()? as usize;
         let bytes: usize = elements.iter().map(|((_, suffix), it)| suffix.len() + it.len()).sum();
-        Ok(remainder::is_rewrite_smaller(
+        Ok(remainder::is_rewrite_cheaper_than_delete(
             length.saturating_sub(removed),
             removed,
             bytes / elements.len(),
@@ -374,7 +379,8 @@ impl Selections<'_, '_, '_> {
         mut difference: ElementDiff<'_>,
         event: Event,
     ) -> CommandResult {
-        let compact = self.cx.collections().compact_state_after::<C>(root, &mut difference)?;
+        let compact =
+            self.cx.collections().next_compact_encoding_state::<C>(root, &mut difference)?;
         self.write_difference::<C>(key, root.id, &difference)?;
         let mut elements = Elements::open::<C>(self.cx, root.id);
         let has_lasting = difference.upserts().any(|((part, _), _)| part == C::MAIN);
@@ -382,7 +388,7 @@ impl Selections<'_, '_, '_> {
             return self.cx.collections().finish_update::<C>(key, root.id, event);
         }
         let changed = CollectionRoot {
-            end: if has_lasting { None } else { elements.final_deadline()? },
+            end: if has_lasting { None } else { elements.latest_expiry()? },
             compact,
             ..root
         };

@@ -3,13 +3,13 @@
 use std::ops::Range;
 
 use aryavarth::EntryRef;
-use aryavarth_types::elements::{CollectionPart, PrimaryPartRange, score_and_member};
+use aryavarth_types::elements::{CollectionPart, PrimaryPartRange, decode_score_suffix};
 use aryavarth_types::list::{Items, ListEnd};
 use aryavarth_types::set::Members;
 use aryavarth_types::sorted_set::Entries;
 use aryavarth_types::types::ValueType;
 
-use super::collections::{FoundCollection, MALFORMED};
+use super::collections::{CollectionLookup, MALFORMED};
 use super::elements::Elements;
 use crate::Context;
 use crate::error::CommandError;
@@ -23,7 +23,7 @@ pub fn read_elements(
     cx: &mut Context<'_, '_>,
     key: &[u8],
 ) -> Result<(ValueType, Vec<Vec<u8>>), CommandError> {
-    let found = cx.collections().read_whole(key, |entry| {
+    let found = cx.collections().read_whole_value(key, |entry| {
         let value_type = ValueType::from_record(entry.tag, entry.value).ok_or(MALFORMED)?;
         let elements: Vec<Vec<u8>> = match value_type {
             ValueType::List => Items::from_packed(entry.value).map(<[u8]>::to_vec).collect(),
@@ -54,7 +54,7 @@ pub fn read_element_range(
     if cx.look_up(key, is_ordered)? != Some(true) {
         return Ok(None);
     }
-    let FoundCollection::Large(root) =
+    let CollectionLookup::Large(root) =
         cx.collections().find_collection_of_types(key, ordered, |_| ())?
     else {
         return Ok(None);
@@ -72,7 +72,7 @@ pub fn read_element_range(
     };
     let found = elements.copy_range(part, places, first)?.into_iter().map(|element| match part {
         CollectionPart::Scores => {
-            Ok(score_and_member(element.suffix()).ok_or(MALFORMED)?.1.to_vec())
+            Ok(decode_score_suffix(element.suffix()).ok_or(MALFORMED)?.1.to_vec())
         }
         _ => Ok(element.value),
     });

@@ -6,12 +6,12 @@ use aryavarth_types::picks;
 use aryavarth_types::set::{Members, Set};
 use aryavarth_types::types::ValueType;
 
-use super::changes::DescribedChange;
-use super::collections::FoundCollection;
+use super::changes::ChangeCommands;
+use super::collections::CollectionLookup;
 use super::draws::SampleWithReplacement;
 use super::elements::Elements;
 use super::page::{PageRequest, ScanPaging};
-use super::selection::NeededElements;
+use super::selection::ElementSelector;
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
 use crate::random::generator;
@@ -34,31 +34,33 @@ impl SetHandle<'_, '_, '_> {
     }
 
     pub fn contains(&mut self, member: &[u8]) -> Result<bool, CommandError> {
-        self.cx.selections().with_element::<Set, _>(self.key, member, |member| member.is_some())
+        self.cx
+            .partial_collections()
+            .with_element::<Set, _>(self.key, member, |member| member.is_some())
     }
 
     /// Replies with all members.
-    pub fn reply_with_all(&mut self, reply: &mut Reply<'_>) -> CommandResult {
+    pub fn reply_with_all_members(&mut self, reply: &mut Reply<'_>) -> CommandResult {
         let start = reply.buffer().len();
         let found = self.cx.collections().find_collection(self.key, ValueType::Set, |entry| {
             let members = Members::from_packed(entry.value);
             reply.buffer().truncate(start);
-            reply.set(members.len());
+            reply.set_header(members.len());
             members.for_each(|member| reply.bulk(member.as_bytes()));
         })?;
         match found {
-            FoundCollection::Missing => reply.set(0),
-            FoundCollection::Small(()) => {}
-            FoundCollection::Large(root) if root.compact.is_some() => {
-                self.cx.collections().with_elements_in_redis_order::<Set, _>(root, |members| {
-                    reply.set(members.len());
+            CollectionLookup::Missing => reply.set_header(0),
+            CollectionLookup::Small(()) => {}
+            CollectionLookup::Large(root) if root.compact.is_some() => {
+                self.cx.collections().with_ordered_elements::<Set, _>(root, |members| {
+                    reply.set_header(members.len());
                     members.iter().for_each(|(member, _)| reply.bulk(member));
                 })?
             }
-            FoundCollection::Large(root) => {
+            CollectionLookup::Large(root) => {
                 let mut set = Elements::open::<Set>(self.cx, root.id);
                 let length = set.len()?;
-                reply.set(length as usize);
+                reply.set_header(length as usize);
                 set.for_each_name_and_value(length, |member, _| reply.bulk(member))?;
             }
         }
@@ -68,16 +70,19 @@ impl SetHandle<'_, '_, '_> {
     /// Calls `show` with a subset of the set that includes every existing member in `needed`.
     pub fn with_members(
         &mut self,
-        needed: NeededElements<'_>,
+        needed: ElementSelector<'_>,
         reply: &mut Reply<'_>,
         mut show: impl FnMut(Members<'_>, &mut Reply<'_>),
     ) -> CommandResult {
         let start = reply.buffer().len();
-        let found =
-            self.cx.selections().with_packed_selection::<Set, _>(self.key, needed, |packed| {
+        let found = self.cx.partial_collections().with_packed_selection::<Set, _>(
+            self.key,
+            needed,
+            |packed| {
                 reply.buffer().truncate(start);
                 show(Members::from_packed(packed), reply);
-            })?;
+            },
+        )?;
         if found.is_none() {
             show(Members::from_packed(&[]), reply);
         }
@@ -96,7 +101,7 @@ impl SetHandle<'_, '_, '_> {
             let extent = if members.is_compact() { extent } else { ScanPaging::Pages };
             take(members, extent)
         };
-        self.cx.selections().with_packed_scan_page::<Set, _>(self.key, request, take)
+        self.cx.partial_collections().with_packed_scan_page::<Set, _>(self.key, request, take)
     }
 
     /// Samples `count` random members with replacement.
@@ -109,34 +114,48 @@ impl SetHandle<'_, '_, '_> {
 
     /// Adds `members` to the set, and returns how many of them are new.
     pub fn add(&mut self, members: Args<'_>) -> Result<usize, CommandError> {
-        let mut stored = self.cx.selections().select_named::<Set>(self.key, members.iter())?;
+        let mut stored =
+            self.cx.partial_collections().select_named::<Set>(self.key, members.iter())?;
         let added = members.iter().filter(|member| stored.add(member)).count();
         if added > 0 {
-            let change = DescribedChange::partial_update(self.cx, self.key, |it| {
+            let change = ChangeCommands::partial_update(self.cx, self.key, |it| {
                 it.add_members(members.iter())
             });
-            self.cx.selections().save_named(self.key, &stored, change, (KeyEvents::SET, "sadd"))?;
+            self.cx.partial_collections().save_named(
+                self.key,
+                &stored,
+                change,
+                (KeyEvents::SET, "sadd"),
+            )?;
         }
         Ok(added)
     }
 
     /// Removes `members` from the set, and returns how many of them existed.
     pub fn remove(&mut self, members: Args<'_>) -> Result<usize, CommandError> {
-        let mut stored = self.cx.selections().select_named::<Set>(self.key, members.iter())?;
+        let mut stored =
+            self.cx.partial_collections().select_named::<Set>(self.key, members.iter())?;
         let removed = stored.remove(members.iter());
         if removed > 0 {
-            let change = DescribedChange::partial_update(self.cx, self.key, |it| {
+            let change = ChangeCommands::partial_update(self.cx, self.key, |it| {
                 it.remove_members(members.iter())
             });
-            self.cx.selections().save_named(self.key, &stored, change, (KeyEvents::SET, "srem"))?;
+            self.cx.partial_collections().save_named(
+                self.key,
+                &stored,
+                change,
+                (KeyEvents::SET, "srem"),
+            )?;
         }
         Ok(removed)
     }
 
     /// Removes up to `count` random members, and returns them.
     pub fn pop(&mut self, count: usize) -> Result<Vec<Vec<u8>>, CommandError> {
-        let mut stored =
-            self.cx.selections().select::<Set>(self.key, NeededElements::Random(count))?;
+        let mut stored = self
+            .cx
+            .partial_collections()
+            .select::<Set>(self.key, ElementSelector::Random(count))?;
         let picked = picks::sample_distinct(count, stored.value.len(), &mut generator());
         if picked.is_empty() {
             return Ok(Vec::new());
@@ -145,8 +164,8 @@ impl SetHandle<'_, '_, '_> {
         let members: Vec<Vec<u8>> = members.map(|member| member.as_bytes().to_vec()).collect();
         stored.value.remove_at(&picked);
         let change =
-            DescribedChange::partial_update(self.cx, self.key, |it| it.remove_members(&members));
-        self.cx.selections().save(self.key, &stored, change, (KeyEvents::SET, "spop"))?;
+            ChangeCommands::partial_update(self.cx, self.key, |it| it.remove_members(&members));
+        self.cx.partial_collections().save(self.key, &stored, change, (KeyEvents::SET, "spop"))?;
         Ok(members)
     }
 
@@ -154,11 +173,13 @@ impl SetHandle<'_, '_, '_> {
     pub fn move_to(&mut self, target: &[u8], member: &[u8]) -> Result<bool, CommandError> {
         let cx = &mut *self.cx;
         let source = self.key;
-        let mut from = cx.selections().select::<Set>(source, NeededElements::Named(&[member]))?;
+        let mut from =
+            cx.partial_collections().select::<Set>(source, ElementSelector::Named(&[member]))?;
         if from.is_missing() {
             return Ok(false);
         }
-        let mut to = cx.selections().select::<Set>(target, NeededElements::Named(&[member]))?;
+        let mut to =
+            cx.partial_collections().select::<Set>(target, ElementSelector::Named(&[member]))?;
         if source == target {
             return Ok(from.value.contains(member));
         }
@@ -166,17 +187,17 @@ impl SetHandle<'_, '_, '_> {
             return Ok(false);
         }
         let is_new = to.value.add(member);
-        let lengths = [(source, from.written_length()), (target, to.written_length())];
-        cx.limits().check_all(lengths.into_iter())?;
+        let lengths = [(source, from.pending_write_bytes()), (target, to.pending_write_bytes())];
+        cx.batch_limits().check_writes(lengths.into_iter())?;
         cx.write_atomically(|cx| {
             let change =
-                DescribedChange::partial_update(cx, source, |it| it.remove_members([member]));
-            cx.selections().save(source, &from, change, (KeyEvents::SET, "srem"))?;
+                ChangeCommands::partial_update(cx, source, |it| it.remove_members([member]));
+            cx.partial_collections().save(source, &from, change, (KeyEvents::SET, "srem"))?;
             if !is_new {
                 return Ok(());
             }
-            let change = DescribedChange::partial_update(cx, target, |it| it.add_members([member]));
-            cx.selections().save(target, &to, change, (KeyEvents::SET, "sadd"))
+            let change = ChangeCommands::partial_update(cx, target, |it| it.add_members([member]));
+            cx.partial_collections().save(target, &to, change, (KeyEvents::SET, "sadd"))
         })?;
         Ok(true)
     }

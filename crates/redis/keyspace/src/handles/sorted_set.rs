@@ -9,7 +9,9 @@ use std::ops::Range;
 
 use aryavarth_resp::{Args, Reply};
 use aryavarth_settings::KeyEvents;
-use aryavarth_types::elements::{CollectionPart, name_suffix, score_and_member, unpack_score};
+use aryavarth_types::elements::{
+    CollectionPart, decode_score_suffix, encode_name_suffix, unpack_score,
+};
 use aryavarth_types::list;
 use aryavarth_types::sorted_set::{Entries, ScoreChangeCounts, SortedSet, ZaddCondition};
 use aryavarth_types::types::ValueType;
@@ -17,12 +19,12 @@ use aryavarth_types::types::ValueType;
 pub use self::area::GeoSet;
 pub use self::moves::MembersToMove;
 pub use self::span::{Direction, MemberRange, MemberSlice};
-use super::changes::DescribedChange;
-use super::collections::{FoundCollection, MALFORMED};
+use super::changes::ChangeCommands;
+use super::collections::{CollectionLookup, MALFORMED};
 use super::draws::SampleWithReplacement;
 use super::page::{PageRequest, ScanPaging};
 use super::ranked::{LargeSortedSet, RankLookup};
-use super::selection::NeededElements;
+use super::selection::ElementSelector;
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
 
@@ -83,16 +85,17 @@ impl SortedSetHandle<'_, '_, '_> {
     }
 
     pub fn score(&mut self, member: &[u8]) -> Result<Option<f64>, CommandError> {
-        let score =
-            self.cx.selections().with_element::<SortedSet, _>(self.key, member, |score| {
-                score.map(|score| score.try_into().map(unpack_score)).transpose()
-            })?;
+        let score = self.cx.partial_collections().with_element::<SortedSet, _>(
+            self.key,
+            member,
+            |score| score.map(|score| score.try_into().map(unpack_score)).transpose(),
+        )?;
         score.map_err(|_| MALFORMED)
     }
 
     /// Returns a copy of part of the set that includes every existing member in `needed`.
-    pub fn load_members(&mut self, needed: NeededElements<'_>) -> Result<SortedSet, CommandError> {
-        self.cx.selections().read_selection(self.key, needed)
+    pub fn load_members(&mut self, needed: ElementSelector<'_>) -> Result<SortedSet, CommandError> {
+        self.cx.partial_collections().read_selection(self.key, needed)
     }
 
     /// Returns the zero-based rank and the score of `member`.
@@ -109,9 +112,9 @@ impl SortedSetHandle<'_, '_, '_> {
                 (length, found.map(|(rank, (_, score))| (rank, score)))
             })?;
         let (length, found) = match found {
-            FoundCollection::Missing => return Ok(None),
-            FoundCollection::Small(found) => found,
-            FoundCollection::Large(root) => {
+            CollectionLookup::Missing => return Ok(None),
+            CollectionLookup::Small(found) => found,
+            CollectionLookup::Large(root) => {
                 let mut set = LargeSortedSet::open(self.cx, root);
                 (set.count()?, set.rank_and_score(member)?)
             }
@@ -141,9 +144,9 @@ impl SortedSetHandle<'_, '_, '_> {
                 }
             })?;
         match found {
-            FoundCollection::Missing => Ok(0),
-            FoundCollection::Small(count) => Ok(count),
-            FoundCollection::Large(root) => {
+            CollectionLookup::Missing => Ok(0),
+            CollectionLookup::Small(count) => Ok(count),
+            CollectionLookup::Large(root) => {
                 Ok(span.rank_range(&mut LargeSortedSet::open(self.cx, root))?.len())
             }
         }
@@ -159,9 +162,9 @@ impl SortedSetHandle<'_, '_, '_> {
         show: impl Fn((&[u8], f64), &mut Reply<'_>),
     ) -> CommandResult {
         let mut set = match self.cx.collections().find_decoded::<SortedSet>(self.key)? {
-            FoundCollection::Missing => SortedSet::default(),
-            FoundCollection::Small(stored) => stored.value,
-            FoundCollection::Large(root) => {
+            CollectionLookup::Missing => SortedSet::default(),
+            CollectionLookup::Small(stored) => stored.value,
+            CollectionLookup::Large(root) => {
                 let mut set = LargeSortedSet::open(self.cx, root);
                 let places = slice.rank_range(&mut set)?;
                 header(places.len(), reply);
@@ -175,8 +178,9 @@ impl SortedSetHandle<'_, '_, '_> {
                     places,
                     first,
                     |element| {
-                        let (score, member) = score_and_member(element.with_key(&mut key).suffix())
-                            .ok_or(MALFORMED)?;
+                        let (score, member) =
+                            decode_score_suffix(element.assemble_key_and_value(&mut key).suffix())
+                                .ok_or(MALFORMED)?;
                         show((member, score), reply);
                         Ok(())
                     },
@@ -195,8 +199,10 @@ impl SortedSetHandle<'_, '_, '_> {
 
     /// Returns a copy of the members selected by `slice`.
     pub fn slice(&mut self, slice: &MemberSlice<'_>) -> Result<SortedSet, CommandError> {
-        let (set, places) =
-            self.cx.selections().select_rank_range(self.key, |set| slice.rank_range(set))?;
+        let (set, places) = self
+            .cx
+            .partial_collections()
+            .select_rank_range(self.key, |set| slice.rank_range(set))?;
         Ok(set.value.slice(places).collect())
     }
 
@@ -220,7 +226,7 @@ impl SortedSetHandle<'_, '_, '_> {
             let extent = if entries.is_compact() { extent } else { ScanPaging::Pages };
             take(entries, extent)
         };
-        self.cx.selections().with_packed_scan_page::<SortedSet, _>(self.key, request, take)
+        self.cx.partial_collections().with_packed_scan_page::<SortedSet, _>(self.key, request, take)
     }
 }
 
@@ -233,14 +239,15 @@ impl SortedSetHandle<'_, '_, '_> {
         condition: ZaddCondition,
     ) -> Result<ScoreChangeCounts, CommandError> {
         let names = members.iter().map(|(member, _)| *member);
-        let mut stored = self.cx.selections().select_named::<SortedSet>(self.key, names)?;
+        let mut stored =
+            self.cx.partial_collections().select_named::<SortedSet>(self.key, names)?;
         let changes = stored.add(members, condition);
         if changes.total() > 0 {
-            let change = DescribedChange::partial_update(self.cx, self.key, |it| {
+            let change = ChangeCommands::partial_update(self.cx, self.key, |it| {
                 let names: Vec<&[u8]> = members.iter().map(|(member, _)| *member).collect();
                 it.set_scores(stored.scores(&names));
             });
-            self.cx.selections().save_named(
+            self.cx.partial_collections().save_named(
                 self.key,
                 &stored,
                 change,
@@ -261,16 +268,18 @@ impl SortedSetHandle<'_, '_, '_> {
         by: f64,
         condition: ZaddCondition,
     ) -> Result<Option<f64>, CommandError> {
-        let mut stored =
-            self.cx.selections().select_named::<SortedSet>(self.key, std::iter::once(member))?;
+        let mut stored = self
+            .cx
+            .partial_collections()
+            .select_named::<SortedSet>(self.key, std::iter::once(member))?;
         let done = stored.increment(member, by, condition).map_err(CommandError::from_reason)?;
         let Some((score, changes)) = done else { return Ok(None) };
         if changes.total() > 0 {
             let event = (KeyEvents::SORTED_SET, "zincr");
-            let change = DescribedChange::partial_update(self.cx, self.key, |it| {
+            let change = ChangeCommands::partial_update(self.cx, self.key, |it| {
                 it.set_scores([(member, score)])
             });
-            self.cx.selections().save_named(self.key, &stored, change, event)?;
+            self.cx.partial_collections().save_named(self.key, &stored, change, event)?;
         }
         Ok(Some(score))
     }
@@ -285,14 +294,14 @@ impl SortedSetHandle<'_, '_, '_> {
 
     fn remove_named(&mut self, members: Args<'_>) -> Result<usize, CommandError> {
         let mut stored =
-            self.cx.selections().select_named::<SortedSet>(self.key, members.iter())?;
+            self.cx.partial_collections().select_named::<SortedSet>(self.key, members.iter())?;
         let removed = stored.remove(members.iter());
         if removed > 0 {
             let event = (KeyEvents::SORTED_SET, "zrem");
-            let change = DescribedChange::partial_update(self.cx, self.key, |it| {
+            let change = ChangeCommands::partial_update(self.cx, self.key, |it| {
                 it.remove_scores(members.iter())
             });
-            self.cx.selections().save_named(self.key, &stored, change, event)?;
+            self.cx.partial_collections().save_named(self.key, &stored, change, event)?;
         }
         Ok(removed)
     }
@@ -339,36 +348,34 @@ impl SortedSetHandle<'_, '_, '_> {
         let cx = &mut *self.cx;
         let key = self.key;
         let event = (KeyEvents::SORTED_SET, event);
-        let (found, places) = cx.selections().find_rank_range(key, places)?;
+        let (found, places) = cx.partial_collections().find_rank_range(key, places)?;
         if places.is_empty() {
             return Ok(0);
         }
-        if let (&FoundCollection::Large(root), 1) = (&found, places.len()) {
+        if let (&CollectionLookup::Large(root), 1) = (&found, places.len()) {
             // Fast path for popping a single member, which is common when the set is used as a
             // queue.
-            let element = LargeSortedSet::open(cx, root).member_at(places.start)?;
-            let (score, member) = score_and_member(element.suffix()).ok_or(MALFORMED)?;
+            let element = LargeSortedSet::open(cx, root).member_at_rank(places.start)?;
+            let (score, member) = decode_score_suffix(element.suffix()).ok_or(MALFORMED)?;
             show(member, score);
-            cx.limits().check_elements(4, 2 * (member.len() + key.len()))?;
-            DescribedChange::partial_update(cx, key, |it| it.remove_scores([member])).write(
-                cx,
-                |cx| {
+            cx.batch_limits().check_elements(4, 2 * (member.len() + key.len()))?;
+            ChangeCommands::partial_update(cx, key, |it| it.remove_scores([member]))
+                .record_writes(cx, |cx| {
                     let mut elements = LargeSortedSet::open(cx, root).elements;
                     elements.remove(CollectionPart::Scores, element.suffix())?;
-                    elements.remove(CollectionPart::Names, &name_suffix(member))?;
+                    elements.remove(CollectionPart::Names, &encode_name_suffix(member))?;
                     cx.collections().finish_update::<SortedSet>(key, root.id, event)
-                },
-            )?;
+                })?;
             return Ok(1);
         }
-        let (mut stored, places) = cx.selections().load_rank_range(found, places)?;
+        let (mut stored, places) = cx.partial_collections().load_rank_range(found, places)?;
         let members = || stored.value.slice(places.clone());
         members().for_each(|(member, score)| show(member, score));
-        let change = DescribedChange::partial_update(cx, key, |it| {
+        let change = ChangeCommands::partial_update(cx, key, |it| {
             it.remove_scores(members().map(|(member, _)| member))
         });
         stored.value.remove_rank_range(places.clone());
-        cx.selections().save(key, &stored, change, event).map(|()| places.len())
+        cx.partial_collections().save(key, &stored, change, event).map(|()| places.len())
     }
 
     /// Overwrites the key with `set`, regardless of the type that it held before.

@@ -17,18 +17,20 @@
 //! single batch. If the elements do not fit, the collection is stored as one record.
 
 use aryavarth::limits::MAX_VALUE_LENGTH;
-use aryavarth::{Effect, ValueTag, WriteBatch};
+use aryavarth::{ValueTag, WriteBatch, WriteEffect};
 use aryavarth_topology::Slot;
-use aryavarth_types::blocks::{Emit, RecordSink, emit_into, write_collection};
+use aryavarth_types::blocks::{
+    RecordCallback, RecordSink, write_collection, write_records_to_sink,
+};
 use aryavarth_types::chunks;
 use aryavarth_types::elements::{
-    CollectionId, CollectionPart, ElementSink, ElementSplitStatus, MAX_REWRITTEN_LENGTH,
+    CollectionId, CollectionPart, ElementSink, ElementSplitStatus, MAX_UNSPLIT_LENGTH,
     MIN_SPLIT_LENGTH,
 };
-use aryavarth_types::types::{self, ScatterOutcome, ValueType, is_root};
+use aryavarth_types::types::{self, ValueSplitOutcome, ValueType, is_root};
 
 use super::batch_limits::ELEMENT_OVERHEAD;
-use super::changes::DescribedChange;
+use super::changes::ChangeCommands;
 use super::collections::{Collections, MALFORMED};
 use super::context::{CommandMode, Context, Value};
 use super::elements::Elements;
@@ -67,17 +69,17 @@ impl RecordSink for WriteAheadSink<'_, '_, '_> {
     fn admit(&mut self, suffix: &[u8], value: &[u8]) -> CommandResult {
         self.bytes += suffix.len() + value.len() + ELEMENT_OVERHEAD as usize;
         self.cx.charge_write(self.bytes)?;
-        self.cx.limits().check_element(value.len())
+        self.cx.batch_limits().check_element(value.len())
     }
 
-    fn write(&mut self, key: &[u8], effect: Effect<'_>) -> CommandResult {
-        self.cx.work_budget().begin_new_elements();
+    fn write(&mut self, key: &[u8], effect: WriteEffect<'_>) -> CommandResult {
+        self.cx.work_budget().begin_new_collection_write();
         let state = self.cx.queue();
         state.stage_record(key, effect);
         let (records, bytes) = state.open_batch_size();
         let is_large = records >= MAX_PORTION || bytes >= MAX_PORTION_BYTES;
         if is_large && self.cx.collections().may_write_ahead() {
-            self.cx.limits().make_room()?;
+            self.cx.batch_limits().make_room()?;
         }
         Ok(())
     }
@@ -98,8 +100,8 @@ struct BatchFull;
 
 impl SingleBatchSink<'_, '_, '_> {
     fn check_room(&mut self) -> Result<(), BatchFull> {
-        let fits =
-            self.bytes <= MAX_TOGETHER && self.cx.limits().has_room(self.bytes + self.other, 0, 0);
+        let fits = self.bytes <= MAX_TOGETHER
+            && self.cx.batch_limits().has_room(self.bytes + self.other, 0, 0);
         if fits { Ok(()) } else { Err(BatchFull) }
     }
 }
@@ -112,7 +114,7 @@ impl RecordSink for SingleBatchSink<'_, '_, '_> {
         self.check_room()
     }
 
-    fn write(&mut self, key: &[u8], effect: Effect<'_>) -> Result<(), BatchFull> {
+    fn write(&mut self, key: &[u8], effect: WriteEffect<'_>) -> Result<(), BatchFull> {
         self.records.push(key, effect);
         Ok(())
     }
@@ -139,16 +141,16 @@ impl Collections<'_, '_, '_> {
                 pages.for_each(|(at, chunk)| {
                     put(CollectionPart::Chunks, &chunks::chunk_key_suffix(at), chunk)
                 });
-                Some(ScatterOutcome::new(ElementSplitStatus::Yes, None))
+                Some(ValueSplitOutcome::new(ElementSplitStatus::Yes, None))
             }
             tag => types::split_into_elements(tag, bytes, put),
         };
         let mut scatter = |put: &mut ElementSink<'_>| {
-            scatter(put).unwrap_or(ScatterOutcome::new(ElementSplitStatus::No, None))
+            scatter(put).unwrap_or(ValueSplitOutcome::new(ElementSplitStatus::No, None))
         };
         match self.split_value(key, value_type, (bytes.len(), WriteReason::Whole), &mut scatter)? {
-            Some(root) => DescribedChange::full_replacement(self.cx, key, value.effect())
-                .write(self.cx, |cx| {
+            Some(root) => ChangeCommands::full_replacement(self.cx, key, value.as_write_effect())
+                .record_writes(self.cx, |cx| {
                     cx.put(key, &Value { expires_at: *expires_at, ..root }, &[event])
                 }),
             None => self.cx.put(key, value, &[event]),
@@ -162,14 +164,14 @@ impl Collections<'_, '_, '_> {
         key: &[u8],
         value_type: ValueType,
         (length, occasion): (usize, WriteReason),
-        scatter: &mut dyn FnMut(&mut ElementSink<'_>) -> ScatterOutcome,
+        scatter: &mut dyn FnMut(&mut ElementSink<'_>) -> ValueSplitOutcome,
     ) -> Result<Option<Value>, CommandError> {
-        let left = self.cx.limits().left_to_write(key, length);
+        let left = self.cx.batch_limits().consume_reserved_bytes(key, length);
         if !self.is_worth_splitting(key, value_type, length, occasion)? {
             return Ok(None);
         }
         let id = CollectionId::new(Slot::for_key(key), random());
-        self.cx.limits().check(key, id.encode_plain_root().len())?;
+        self.cx.batch_limits().check_write(key, id.encode_plain_root().len())?;
         self.cx.charge_write(length)?;
         // Allow for the value's two metadata records (root and owner), both of which contain the
         // key.
@@ -193,10 +195,10 @@ impl Collections<'_, '_, '_> {
         Ok(match length {
             MIN_SPLIT_LENGTH.. => length <= MAX_VALUE_LENGTH,
             _ => {
-                length > MAX_REWRITTEN_LENGTH
+                length > MAX_UNSPLIT_LENGTH
                     && occasion == WriteReason::Change
                     && self.cx.find_value_prefix(key, |_, _| ())?.is_some()
-                    && !encoding_limits::extends_insertion_order(
+                    && !encoding_limits::exceeds_default_listpack_limits(
                         &self.cx.data().config().snapshot(),
                         value_type,
                     )
@@ -210,13 +212,13 @@ impl Collections<'_, '_, '_> {
         &mut self,
         id: CollectionId,
         other: u64,
-        scatter: &mut dyn FnMut(&mut ElementSink<'_>) -> ScatterOutcome,
+        scatter: &mut dyn FnMut(&mut ElementSink<'_>) -> ValueSplitOutcome,
     ) -> Option<Vec<u8>> {
         let mut sink = SingleBatchSink { cx: self.cx, records: WriteBatch::new(), bytes: 0, other };
         sink.check_room().ok()?;
         let root = write_collection(id, scatter, &mut sink).ok()?;
         let records = sink.records;
-        self.cx.work_budget().begin_new_elements();
+        self.cx.work_budget().begin_new_collection_write();
         let state = self.cx.queue();
         records.operations().for_each(|it| state.stage_record(it.key, it.effect));
         root
@@ -230,11 +232,11 @@ impl Collections<'_, '_, '_> {
 
     /// Adds element records to the open batch before the collection's key has been written,
     /// proposing the batch whenever it grows large.
-    pub(in crate::handles) fn stage_before_root(
+    pub(in crate::handles) fn stage_new_collection_elements(
         &mut self,
-        write: impl FnOnce(&mut Emit<'_>),
+        write: impl FnOnce(&mut RecordCallback<'_>),
     ) -> CommandResult {
-        emit_into(&mut WriteAheadSink { cx: self.cx, bytes: 0 }, write)
+        write_records_to_sink(&mut WriteAheadSink { cx: self.cx, bytes: 0 }, write)
     }
 
     /// Prepares a copy of `value`, which was just read from the key `from`, and returns the record
@@ -256,16 +258,17 @@ impl Collections<'_, '_, '_> {
         };
         let source = CollectionId::from_root(&root.bytes).ok_or(MALFORMED)?;
         let copy = CollectionId::new(Slot::for_key(to), random());
-        self.cx.limits().check(to, root.bytes.len())?;
+        self.cx.batch_limits().check_write(to, root.bytes.len())?;
         if !self.may_write_ahead() {
-            let (elements, bytes) = Elements::open_all_parts(self.cx, source).count_and_bytes()?;
+            let (elements, bytes) =
+                Elements::open_all_parts(self.cx, source).element_count_and_size()?;
             if bytes > MAX_TOGETHER
-                || !self.cx.limits().has_room_for_elements(elements + 2, bytes as usize)?
+                || !self.cx.batch_limits().has_room_for_elements(elements + 2, bytes as usize)?
             {
                 return self.whole_value(from);
             }
         }
         Elements::open_all_parts(self.cx, source).copy_to(copy)?;
-        Ok(Some(Value { bytes: copy.root_copied_from(&root.bytes), ..*root }))
+        Ok(Some(Value { bytes: copy.rewrite_root_id(&root.bytes), ..*root }))
     }
 }

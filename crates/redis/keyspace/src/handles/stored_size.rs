@@ -51,11 +51,11 @@ fn elements_size(cx: &mut Context<'_, '_>, key: &[u8], samples: u64) -> Result<u
     if let Some(collection) = data.limit.size.collection_usage(id).filter(|_| is_known) {
         return Ok(collection.bytes);
     }
-    let Some(parts) = types::main_parts(value_type) else { return Ok(0) };
+    let Some(parts) = types::primary_part_range(value_type) else { return Ok(0) };
     let mut elements = Elements::open_parts(cx, id, parts);
     let length = elements.stored_len()?;
     let samples = if samples == 0 { length } else { samples.min(length) };
-    let mut walk = elements.walk_all();
+    let mut walk = elements.full_scan_cursor();
     let mut bytes = 0;
     for _ in 0..samples {
         let Some(element) = walk.next(&mut elements)? else { break };

@@ -10,7 +10,7 @@
 //! A small stream is stored as one record. A large stream groups its entries into blocks, each
 //! stored as several pieces, and has a separate element for each piece, group, consumer and pending
 //! entry. A write therefore opens the stream, loads only the parts that it needs (see
-//! [`NeededStreamPart`]), modifies them and saves them.
+//! [`StreamLoadScope`]), modifies them and saves them.
 
 mod append;
 mod claim;
@@ -34,18 +34,18 @@ use aryavarth_types::stream::{DeletionPolicy, Entry, Groups, Stream, StreamId, T
 use aryavarth_types::types::ValueType;
 use aryavarth_write_path::planted;
 
-pub use self::append::{NewEntry, OnMissingStream, block_size};
+pub use self::append::{MissingStreamPolicy, NewEntry, block_size};
 pub use self::claim::ClaimOptions;
-pub use self::group::{ConsumerGroupHandle, no_group_error, no_such_group_error};
-pub use self::needed::{EntryRange, NeededStreamPart};
+pub use self::group::{ConsumerGroupHandle, no_such_group_error, no_such_key_or_group_error};
+pub use self::needed::{EntryRange, StreamLoadScope};
 pub(super) use self::open::OriginalStream;
-use self::open::{OpenStream, read_state};
+use self::open::{StreamEditor, read_stream_metadata};
 pub use self::pending_range::PendingRange;
 use self::pending_range::is_idle;
 pub use self::read::{DeliveredEntry, DeliveryMode, GroupReader, RequestedEntries};
-pub use self::release::{DeliveryCountUpdate, ReleaseRequest};
+pub use self::release::{DeliveryCountUpdate, NackRequest};
 pub use self::removal::EntryDeletionOutcome;
-use super::collections::{FoundCollection, MALFORMED};
+use super::collections::{CollectionLookup, MALFORMED};
 use super::elements::Elements;
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
@@ -84,7 +84,7 @@ impl<'c, 's> StreamHandle<'_, 'c, 's> {
     /// Returns the ID of the last entry, if there is one.
     pub fn last_entry_id(&mut self) -> Result<Option<StreamId>, CommandError> {
         Ok(self
-            .with_loaded_parts(&[NeededStreamPart::LastEntry], |stream| {
+            .with_loaded_parts(&[StreamLoadScope::LastEntry], |stream| {
                 stream.last().map(|entry| entry.id)
             })?
             .flatten())
@@ -97,29 +97,31 @@ impl<'c, 's> StreamHandle<'_, 'c, 's> {
         mut take: impl FnMut(&[Entry<'_>]),
     ) -> Result<Option<()>, CommandError> {
         let EntryRange { from, to, count, end } = range;
-        self.with_loaded_parts(&[NeededStreamPart::Range(range)], |stream| match end {
+        self.with_loaded_parts(&[StreamLoadScope::Range(range)], |stream| match end {
             ListEnd::Left => take(&stream.range(from, to).take(count).collect::<Vec<_>>()),
             ListEnd::Right => take(&stream.range_rev(from, to).take(count).collect::<Vec<_>>()),
         })
     }
 
     /// Appends an entry, trims the stream, and returns the entry's ID. Returns `None` if the stream
-    /// does not exist and [`OnMissingStream::Leave`] was requested. Fails if the ID is too low.
+    /// does not exist and [`MissingStreamPolicy::Leave`] was requested. Fails if the ID is too low.
     pub fn add(&mut self, entry: &NewEntry<'_>) -> Result<Option<StreamId>, CommandError> {
         let cx = &mut *self.cx;
         let key = self.key;
         let found = match cx.collections().find_decoded::<Stream<'static>>(key)? {
-            FoundCollection::Large(root) => {
-                let state = read_state(cx, root.id)?;
-                if let Some(last) = append::last_piece(cx, root.id, state.count(), entry)? {
+            CollectionLookup::Large(root) => {
+                let state = read_stream_metadata(cx, root.id)?;
+                if let Some(last) =
+                    append::last_chunk_for_append(cx, root.id, state.count(), entry)?
+                {
                     return append::append(cx, (key, root.id), state, last, entry).map(Some);
                 }
-                Some(OpenStream::from_state(root, state).into_writable(cx))
+                Some(StreamEditor::from_metadata(root, state).into_writable(cx))
             }
-            found => OpenStream::from_lookup(cx, found)?,
+            found => StreamEditor::from_lookup(cx, found)?,
         };
         let mut found = match found {
-            None if entry.missing == OnMissingStream::Leave => return Ok(None),
+            None if entry.missing == MissingStreamPolicy::Leave => return Ok(None),
             found => found.unwrap_or_default(),
         };
         let id = next_id(cx, &mut found, entry)?;
@@ -129,7 +131,7 @@ impl<'c, 's> StreamHandle<'_, 'c, 's> {
     /// Appends an entry under the ID returned by [`next_id`], then trims and saves the stream.
     fn append(
         &mut self,
-        mut found: OpenStream,
+        mut found: StreamEditor,
         id: StreamId,
         entry: &NewEntry<'_>,
     ) -> Result<StreamId, CommandError> {
@@ -138,7 +140,7 @@ impl<'c, 's> StreamHandle<'_, 'c, 's> {
         found.value.append_with_block_size(block_size(cx), id, entry.fields);
         let trimmed = found.trim(cx, entry.trim, entry.policy)?;
         if !(planted::stream_entry_is_lost() && found.is_large()) {
-            found.cache_last_piece(cx)?;
+            found.cache_last_chunk_id(cx)?;
             found.save(cx, key, Some("xadd"))?;
         }
         if trimmed > 0 {
@@ -155,7 +157,7 @@ impl<'c, 's> StreamHandle<'_, 'c, 's> {
     ) -> Result<usize, CommandError> {
         let Some(mut found) = self.open()? else { return Ok(0) };
         let ids = ids()?;
-        found.load(self.cx, NeededStreamPart::Deleted(&ids))?;
+        found.load(self.cx, StreamLoadScope::Deleted(&ids))?;
         let removed = ids.into_iter().filter(|id| found.value.delete(*id)).count();
         if removed > 0 {
             found.save(self.cx, self.key, Some("xdel"))?;
@@ -170,15 +172,15 @@ impl<'c, 's> StreamHandle<'_, 'c, 's> {
         policy: DeletionPolicy,
     ) -> Result<usize, CommandError> {
         let found = match self.cx.collections().find_decoded::<Stream<'static>>(self.key)? {
-            FoundCollection::Large(root) => {
-                let state = read_state(self.cx, root.id)?;
+            CollectionLookup::Large(root) => {
+                let state = read_stream_metadata(self.cx, root.id)?;
                 let mut elements = Elements::open_stream(self.cx, root.id);
                 // Check cheaply first, because job queues trim after every job and usually remove
                 // nothing.
                 trim::may_trim(&mut elements, trim, policy, state.count())?
-                    .then(|| OpenStream::from_state(root, state).into_writable(self.cx))
+                    .then(|| StreamEditor::from_metadata(root, state).into_writable(self.cx))
             }
-            found => OpenStream::from_lookup(self.cx, found)?,
+            found => StreamEditor::from_lookup(self.cx, found)?,
         };
         let Some(mut found) = found else { return Ok(0) };
         let trimmed = found.trim(self.cx, trim, policy)?;
@@ -198,7 +200,7 @@ impl<'c, 's> StreamHandle<'_, 'c, 's> {
         max_deleted_id: StreamId,
     ) -> CommandResult {
         let mut found = self.open()?.ok_or(CommandError::NoSuchKey)?;
-        found.load_last(self.cx)?;
+        found.load_last_entry(self.cx)?;
         let stream = &mut found.value;
         if stream.last().is_some_and(|entry| last_id < entry.id) {
             return Err(BELOW_LAST);
@@ -235,7 +237,7 @@ impl<'c, 's> StreamHandle<'_, 'c, 's> {
     /// it does not exist.
     pub fn with_loaded_parts<R>(
         &mut self,
-        needed: &[NeededStreamPart<'_>],
+        needed: &[StreamLoadScope<'_>],
         mut take: impl FnMut(&Stream<'_>) -> R,
     ) -> Result<Option<R>, CommandError> {
         let found =
@@ -243,21 +245,22 @@ impl<'c, 's> StreamHandle<'_, 'c, 's> {
                 Stream::parse(entry.value).map(|stream| take(&stream))
             })?;
         match found {
-            FoundCollection::Missing => Ok(None),
-            FoundCollection::Small(taken) => taken.map(Some).ok_or(MALFORMED),
-            FoundCollection::Large(root) => {
-                let mut stream = OpenStream::from_state(root, read_state(self.cx, root.id)?);
+            CollectionLookup::Missing => Ok(None),
+            CollectionLookup::Small(taken) => taken.map(Some).ok_or(MALFORMED),
+            CollectionLookup::Large(root) => {
+                let mut stream =
+                    StreamEditor::from_metadata(root, read_stream_metadata(self.cx, root.id)?);
                 needed.iter().try_for_each(|needed| stream.load(self.cx, *needed))?;
                 Ok(Some(take(&stream.value)))
             }
         }
     }
 
-    /// Opens the stream for modification, without [loading](NeededStreamPart) any parts yet.
+    /// Opens the stream for modification, without [loading](StreamLoadScope) any parts yet.
     /// Returns `None` if it does not exist.
-    fn open(&mut self) -> Result<Option<OpenStream>, CommandError> {
+    fn open(&mut self) -> Result<Option<StreamEditor>, CommandError> {
         let found = self.cx.collections().find_decoded::<Stream<'static>>(self.key)?;
-        OpenStream::from_lookup(self.cx, found)
+        StreamEditor::from_lookup(self.cx, found)
     }
 }
 
@@ -265,10 +268,10 @@ impl<'c, 's> StreamHandle<'_, 'c, 's> {
 /// one can be appended to it.
 fn next_id(
     cx: &mut Context<'_, '_>,
-    found: &mut OpenStream,
+    found: &mut StreamEditor,
     entry: &NewEntry<'_>,
 ) -> Result<StreamId, CommandError> {
-    found.load_piece_at(cx, StreamId::MAX)?;
+    found.load_chunk_at(cx, StreamId::MAX)?;
     found.value.next_id(entry.id, entry.now).map_err(CommandError::from_reason)
 }
 

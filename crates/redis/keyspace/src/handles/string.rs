@@ -2,17 +2,17 @@
 
 use std::ops::Range;
 
-use aryavarth::{Effect, EntryRef, UnixMillis, ValuePart, ValueTag};
+use aryavarth::{EntryRef, UnixMillis, ValuePart, ValueTag, WriteEffect};
 use aryavarth_resp::Reply;
 use aryavarth_settings::KeyEvents;
 use aryavarth_types::bits::{self, Bit, BitSearch, Span};
 use aryavarth_types::elements::CollectionId;
-use aryavarth_types::float::LONGEST_NUMBER;
+use aryavarth_types::float::MAX_FLOAT_TEXT_LENGTH;
 use aryavarth_types::types::ValueType;
 
-use super::collections::{FoundCollection, MALFORMED};
+use super::collections::{CollectionLookup, MALFORMED};
 use super::context::{LARGE_VALUE_BYTES, RootFreshness, Value};
-use super::long_string::LongString;
+use super::long_string::ChunkedString;
 use super::open_string::StringEditor;
 use super::write::{EXPIRE, Event, PERSIST};
 use crate::Context;
@@ -54,15 +54,15 @@ impl StringHandle<'_, '_, '_> {
     /// Returns the length in bytes, or 0 if the string does not exist.
     pub fn len(&mut self) -> Result<usize, CommandError> {
         let plain = |entry: EntryRef<'_>, length| (entry.tag == ValueTag::PLAIN).then_some(length);
-        if let Some(length) = self.cx.look_up_value_part(self.key, ValuePart::Start, plain)? {
-            self.cx.count_lookup(self.key, Some(()));
+        if let Some(length) = self.cx.look_up_value_range(self.key, ValuePart::Start, plain)? {
+            self.cx.record_hit_or_miss(self.key, Some(()));
             return Ok(length);
         }
         let length = |entry: EntryRef<'_>| entry.value.len();
         match self.cx.collections().find_collection(self.key, ValueType::String, length)? {
-            FoundCollection::Missing => Ok(0),
-            FoundCollection::Small(length) => Ok(length),
-            FoundCollection::Large(root) => Ok(LongString::open(self.cx, root.id)?.length),
+            CollectionLookup::Missing => Ok(0),
+            CollectionLookup::Small(length) => Ok(length),
+            CollectionLookup::Large(root) => Ok(ChunkedString::open(self.cx, root.id)?.length),
         }
     }
 
@@ -85,9 +85,9 @@ impl StringHandle<'_, '_, '_> {
     ) -> Result<Option<R>, CommandError> {
         let small = |entry: EntryRef<'_>| take(entry.value, entry.expires_at);
         match self.cx.collections().find_collection(self.key, ValueType::String, small)? {
-            FoundCollection::Missing => Ok(None),
-            FoundCollection::Small(taken) => Ok(Some(taken)),
-            FoundCollection::Large(root) => {
+            CollectionLookup::Missing => Ok(None),
+            CollectionLookup::Small(taken) => Ok(Some(taken)),
+            CollectionLookup::Large(root) => {
                 let value = self.cx.collections().packed_by_root(root)?;
                 Ok(Some(take(&value.bytes, value.expires_at)))
             }
@@ -112,13 +112,13 @@ impl StringHandle<'_, '_, '_> {
     ) -> Result<Option<(R, Option<UnixMillis>)>, CommandError> {
         let take = |entry: EntryRef<'_>| (parse(entry.value), entry.expires_at);
         Ok(match self.cx.collections().find_collection(self.key, ValueType::String, take)? {
-            FoundCollection::Missing => None,
-            FoundCollection::Small(found) => Some(found),
-            FoundCollection::Large(root) => {
+            CollectionLookup::Missing => None,
+            CollectionLookup::Small(found) => Some(found),
+            CollectionLookup::Large(root) => {
                 // Reading one byte more than the longest valid number is enough to reject a longer
                 // string.
-                let start =
-                    LongString::open(self.cx, root.id)?.read(self.cx, &(0..LONGEST_NUMBER + 1))?;
+                let start = ChunkedString::open(self.cx, root.id)?
+                    .read(self.cx, &(0..MAX_FLOAT_TEXT_LENGTH + 1))?;
                 Some((parse(&start), root.expires_at))
             }
         })
@@ -136,10 +136,10 @@ impl StringHandle<'_, '_, '_> {
         }
         let small = |entry: EntryRef<'_>| take(&entry.value[part(entry.value.len())]);
         match self.cx.collections().find_collection(self.key, ValueType::String, small)? {
-            FoundCollection::Missing => Ok(None),
-            FoundCollection::Small(taken) => Ok(Some(taken)),
-            FoundCollection::Large(root) => {
-                let string = LongString::open(self.cx, root.id)?;
+            CollectionLookup::Missing => Ok(None),
+            CollectionLookup::Small(taken) => Ok(Some(taken)),
+            CollectionLookup::Large(root) => {
+                let string = ChunkedString::open(self.cx, root.id)?;
                 Ok(Some(take(&string.read(self.cx, &part(string.length))?)))
             }
         }
@@ -159,8 +159,8 @@ impl StringHandle<'_, '_, '_> {
                 take(if value.len() == length { &value[part(length)] } else { value }, length)
             })?
         };
-        let taken = self.cx.look_up_value_part(self.key, ValuePart::Range(part), plain)?;
-        Ok(taken.and_then(|taken| self.cx.count_lookup(self.key, Some(taken))))
+        let taken = self.cx.look_up_value_range(self.key, ValuePart::Range(part), plain)?;
+        Ok(taken.and_then(|taken| self.cx.record_hit_or_miss(self.key, Some(taken))))
     }
 
     /// Calls `take` with the index and contents of each byte range in `parts`, truncated to the
@@ -187,10 +187,10 @@ impl StringHandle<'_, '_, '_> {
             .collections()
             .find_collection(self.key, ValueType::String, |entry| read(entry.value))?
         {
-            FoundCollection::Missing => Ok(read(&[])),
-            FoundCollection::Small(taken) => Ok(taken),
-            FoundCollection::Large(root) => {
-                let string = LongString::open(self.cx, root.id)?;
+            CollectionLookup::Missing => Ok(read(&[])),
+            CollectionLookup::Small(taken) => Ok(taken),
+            CollectionLookup::Large(root) => {
+                let string = ChunkedString::open(self.cx, root.id)?;
                 let mut taken = Vec::with_capacity(parts.len());
                 for (number, part) in parts.iter().enumerate() {
                     taken.push(take(number, &string.read(self.cx, part)?));
@@ -207,7 +207,11 @@ impl StringHandle<'_, '_, '_> {
                 .filter(|it| it.len() <= SHORT_RANGE)
         };
         let count = |bytes: &[u8], length| {
-            Some(bits::count_in_part(bytes, short(length)?.start, &span.bitcount_range(length)))
+            Some(bits::count_set_bits_in_chunk(
+                bytes,
+                short(length)?.start,
+                &span.bitcount_range(length),
+            ))
         };
         if span != Span::ALL
             && let Some(count) =
@@ -215,18 +219,18 @@ impl StringHandle<'_, '_, '_> {
         {
             return Ok(count);
         }
-        self.cx.work_budget().expect_value(self.key)?;
-        let count = |entry: EntryRef<'_>| bits::count(entry.value, span);
+        self.cx.work_budget().declare_full_value_read(self.key)?;
+        let count = |entry: EntryRef<'_>| bits::count_set_bits(entry.value, span);
         let string =
             match self.cx.collections().find_collection(self.key, ValueType::String, count)? {
-                FoundCollection::Missing => return Ok(0),
-                FoundCollection::Small(count) => return Ok(count),
-                FoundCollection::Large(root) => LongString::open(self.cx, root.id)?,
+                CollectionLookup::Missing => return Ok(0),
+                CollectionLookup::Small(count) => return Ok(count),
+                CollectionLookup::Large(root) => ChunkedString::open(self.cx, root.id)?,
             };
         let counted = span.bitcount_range(string.length);
         let mut count = 0;
-        string.search(self.cx, &bits::covering_byte_range(&counted), |part, at| {
-            count += bits::count_in_part(part, at, &counted);
+        string.find_map_chunks(self.cx, &bits::covering_byte_range(&counted), |part, at| {
+            count += bits::count_set_bits_in_chunk(part, at, &counted);
             None::<()>
         })?;
         Ok(count)
@@ -239,22 +243,23 @@ impl StringHandle<'_, '_, '_> {
             let Range { start, end } = search(length).remaining_byte_range();
             start..end.min(start + SHORT_RANGE)
         };
-        let find = |bytes: &[u8], length| search(length).find_in(bytes, near(length).start);
+        let find = |bytes: &[u8], length| search(length).search_chunk(bytes, near(length).start);
         if let Some(position) = self.part_of_record(&near, find)? {
             return Ok(Some(position));
         }
-        self.cx.work_budget().expect_value(self.key)?;
-        let find = |entry: EntryRef<'_>| bits::position(Some(entry.value), sought, span);
+        self.cx.work_budget().declare_full_value_read(self.key)?;
+        let find = |entry: EntryRef<'_>| bits::find_first_bit(Some(entry.value), sought, span);
         let string =
             match self.cx.collections().find_collection(self.key, ValueType::String, find)? {
-                FoundCollection::Missing => return Ok(bits::position(None, sought, span)),
-                FoundCollection::Small(position) => return Ok(position),
-                FoundCollection::Large(root) => LongString::open(self.cx, root.id)?,
+                CollectionLookup::Missing => return Ok(bits::find_first_bit(None, sought, span)),
+                CollectionLookup::Small(position) => return Ok(position),
+                CollectionLookup::Large(root) => ChunkedString::open(self.cx, root.id)?,
             };
         let mut search = BitSearch::new(string.length, sought, span);
         let bytes = search.remaining_byte_range();
-        let found = string.search(self.cx, &bytes, |part, at| search.find_in(part, at))?;
-        Ok(found.or_else(|| search.result_after_last_part()))
+        let found =
+            string.find_map_chunks(self.cx, &bytes, |part, at| search.search_chunk(part, at))?;
+        Ok(found.or_else(|| search.result_if_not_found()))
     }
 
     /// Overwrites the key with a string, regardless of its previous type, and publishes `event`. A
@@ -262,7 +267,7 @@ impl StringHandle<'_, '_, '_> {
     ///
     /// # Errors
     /// Fails without writing if the key or value is too long. A command that writes several keys
-    /// must [check](super::batch_limits::BatchLimits::check_all) all of them first.
+    /// must [check](super::batch_limits::BatchLimits::check_writes) all of them first.
     #[inline]
     pub fn set(
         &mut self,
@@ -270,7 +275,7 @@ impl StringHandle<'_, '_, '_> {
         expires_at: Option<UnixMillis>,
         event: &'static str,
     ) -> CommandResult {
-        let effect = Effect::Set { value, tag: ValueTag::PLAIN, expires_at };
+        let effect = WriteEffect::Set { value, tag: ValueTag::PLAIN, expires_at };
         self.cx.write(self.key, effect, &[(KeyEvents::STRING, event)])
     }
 
@@ -288,7 +293,7 @@ impl StringHandle<'_, '_, '_> {
         expires_at: Option<UnixMillis>,
         event: &'static str,
     ) -> CommandResult {
-        let effect = Effect::Set { value, tag: ValueTag::PLAIN, expires_at };
+        let effect = WriteEffect::Set { value, tag: ValueTag::PLAIN, expires_at };
         let second = if expires_at.is_some() { EXPIRE } else { PERSIST };
         self.cx.write(self.key, effect, &[(KeyEvents::STRING, event), second])
     }
@@ -306,11 +311,11 @@ impl StringHandle<'_, '_, '_> {
     pub fn modify<R>(
         &mut self,
         change: impl FnOnce(
-            &mut StringBytes<'_, '_, '_>,
+            &mut StringAccessor<'_, '_, '_>,
         ) -> Result<(R, Option<&'static str>), CommandError>,
     ) -> Result<R, CommandError> {
         let string = StringEditor::find(self.cx, self.key)?;
-        let mut bytes = StringBytes { cx: self.cx, string };
+        let mut bytes = StringAccessor { cx: self.cx, string };
         let (result, event) = change(&mut bytes)?;
         if let Some(event) = event {
             bytes.string.save(bytes.cx, self.key, event)?;
@@ -320,9 +325,9 @@ impl StringHandle<'_, '_, '_> {
 
     /// Gives `look` random read access to the string, for callers whose later reads depend on
     /// earlier ones.
-    pub fn inspect<R>(
+    pub fn with_random_access<R>(
         &mut self,
-        look: impl FnOnce(&mut StringBytes<'_, '_, '_>) -> Result<R, CommandError>,
+        look: impl FnOnce(&mut StringAccessor<'_, '_, '_>) -> Result<R, CommandError>,
     ) -> Result<R, CommandError> {
         self.modify(|string| Ok((look(string)?, None)))
     }
@@ -357,7 +362,7 @@ impl StringHandle<'_, '_, '_> {
             None => Ok(StringReplyOutcome::Missing),
             Some(Record::Shown(shown)) => Ok(shown),
             Some(Record::Long(length)) => {
-                self.cx.work_budget().expect_bytes(length)?;
+                self.cx.work_budget().declare_bytes_to_copy(length)?;
                 self.reply_with_long_value(reply)
             }
             Some(Record::Chunks(id, expires_at)) => match self.cx.lock_collection(self.key)? {
@@ -414,27 +419,29 @@ impl StringHandle<'_, '_, '_> {
         id: Option<CollectionId>,
         reply: &mut Reply<'_>,
     ) -> CommandResult {
-        let string = LongString::open(self.cx, id.ok_or(MALFORMED)?)?;
-        self.cx.work_budget().expect_bytes(string.length)?;
-        reply.bulk_with(string.length, |into| string.copy(self.cx, &(0..string.length), into))
+        let string = ChunkedString::open(self.cx, id.ok_or(MALFORMED)?)?;
+        self.cx.work_budget().declare_bytes_to_copy(string.length)?;
+        reply.bulk_with(string.length, |into| {
+            string.copy_range_into(self.cx, &(0..string.length), into)
+        })
     }
 }
 
 /// Random access to the bytes of a string that a command is [modifying](StringHandle::modify).
-pub struct StringBytes<'h, 'c, 's> {
+pub struct StringAccessor<'h, 'c, 's> {
     cx: &'h mut Context<'c, 's>,
     string: StringEditor,
 }
 
-impl StringBytes<'_, '_, '_> {
+impl StringAccessor<'_, '_, '_> {
     /// Returns whether the key existed before this change.
     pub fn exists(&self) -> bool {
         self.string.exists()
     }
 
     /// Replaces the string by one that differs by a few inserted or removed bytes.
-    pub fn replace_with_shifted(&mut self, bytes: Vec<u8>) {
-        self.string.replace_with_shifted(bytes);
+    pub fn replace_contents(&mut self, bytes: Vec<u8>) {
+        self.string.replace_contents(bytes);
     }
 
     pub fn len(&self) -> usize {
@@ -443,7 +450,7 @@ impl StringBytes<'_, '_, '_> {
 
     /// Returns the given byte range, truncated to the length of the string.
     pub fn read(&mut self, bytes: Range<usize>) -> Result<Vec<u8>, CommandError> {
-        self.cx.work_budget().expect_bytes(bytes.len())?;
+        self.cx.work_budget().declare_bytes_to_copy(bytes.len())?;
         self.cx.reserve_memory(bytes.len())?;
         self.string.load(self.cx, &bytes)?;
         Ok(self.string.read(bytes))

@@ -10,7 +10,7 @@
 use std::collections::HashMap;
 
 use crate::Data;
-use aryavarth::{Effect, UnixMillis};
+use aryavarth::{UnixMillis, WriteEffect};
 use aryavarth_types::types::ValueType;
 use aryavarth_write_path::BatchId;
 
@@ -30,13 +30,13 @@ pub enum UncommittedKeyState {
 }
 
 impl UncommittedKeyState {
-    fn of(effect: Effect<'_>) -> UncommittedKeyState {
+    fn of(effect: WriteEffect<'_>) -> UncommittedKeyState {
         match effect {
-            Effect::Set { value, tag, expires_at } => UncommittedKeyState::Set {
+            WriteEffect::Set { value, tag, expires_at } => UncommittedKeyState::Set {
                 value_type: ValueType::from_record(tag, value),
                 expires_at,
             },
-            Effect::Remove => UncommittedKeyState::Removed,
+            WriteEffect::Remove => UncommittedKeyState::Removed,
         }
     }
 
@@ -60,9 +60,9 @@ impl UncommittedView {
     pub fn capture(cx: &mut Context<'_, '_>) -> UncommittedView {
         let mut view = UncommittedView::default();
         match cx.mode {
-            _ if !cx.sees_uncommitted() => {}
+            _ if !cx.sees_uncommitted_writes() => {}
             CommandMode::Single => view.after = cx.propose_open_batches(),
-            CommandMode::Transaction => cx.for_each_uncommitted(|operation| {
+            CommandMode::Transaction => cx.for_each_uncommitted_write(|operation| {
                 let fate = UncommittedKeyState::of(operation.effect);
                 match view.uncommitted.get_mut(operation.key) {
                     Some(older) => *older = fate,
@@ -74,7 +74,7 @@ impl UncommittedView {
     }
 
     /// Returns whether there are no uncommitted writes to overlay on the store.
-    pub(crate) fn has_no_overlay(&self) -> bool {
+    pub(crate) fn is_overlay_empty(&self) -> bool {
         self.uncommitted.is_empty()
     }
 

@@ -11,22 +11,22 @@ use std::convert::Infallible;
 use std::marker::PhantomData;
 
 use aryavarth::UnixMillis;
-use aryavarth_acl::spec::Properties;
+use aryavarth_acl::spec::CommandProperties;
 use aryavarth_resp::Command;
 use aryavarth_settings::KeyEvents;
 use aryavarth_topology::Slot;
-use aryavarth_types::elements::{CollectionId, CollectionPart, position_suffix};
+use aryavarth_types::elements::{CollectionId, CollectionPart, encode_position_suffix};
 use aryavarth_types::module::{
-    BodyChunkCache, CHUNK, CHUNKS, Chunk, ChunkPatch, DataType, LONGEST_INLINE, MAX_BODY,
+    BodyChunkCache, CHUNK, CHUNKS, Chunk, ChunkPatch, DataType, MAX_BODY, MAX_INLINE_BODY_LENGTH,
     ModuleBody, ModuleValueHeader, PATCH_OFFSET,
 };
 use aryavarth_types::types::{ModuleType, ValueType, is_root};
 
 use super::batch_limits::WRITE_TOO_LARGE;
-use super::changes::DescribedChange;
+use super::changes::ChangeCommands;
 use super::collections::MALFORMED;
 use super::context::Value;
-use super::copies::copy;
+use super::copies::copy_within_budget;
 use super::elements::Elements;
 use super::open_string::stage_chunks;
 use crate::Context;
@@ -68,12 +68,12 @@ impl<'h, 'c, 's, T: DataType> ModuleValueHandle<'h, 'c, 's, T> {
         cx: &'h mut Context<'c, 's>,
         key: &'h [u8],
     ) -> Result<(Option<T>, Self), CommandError> {
-        let found = find(cx, key, Self::TYPE)?;
+        let found = find_record(cx, key, Self::TYPE)?;
         let (expires_at, body, id, stored_length, accesses, state) = Default::default();
         let mut value =
             ModuleValueHandle { cx, key, expires_at, body, id, stored_length, accesses, state };
         let Some(Value { bytes, tag, expires_at }) = found else { return Ok((None, value)) };
-        value.cx.work_budget().expect_bytes(bytes.len())?;
+        value.cx.work_budget().declare_bytes_to_copy(bytes.len())?;
         // Reserve memory for the decoded copy of the record.
         value.cx.reserve_memory(bytes.len())?;
         let header = if is_root(tag) {
@@ -91,8 +91,8 @@ impl<'h, 'c, 's, T: DataType> ModuleValueHandle<'h, 'c, 's, T> {
     }
 
     /// Returns a copy of `length` bytes of the body, charging it to the client memory budget.
-    pub fn bytes(&mut self, at: usize, length: usize) -> Result<Vec<u8>, CommandError> {
-        self.cx.work_budget().expect_bytes(length)?;
+    pub fn read_bytes(&mut self, at: usize, length: usize) -> Result<Vec<u8>, CommandError> {
+        self.cx.work_budget().declare_bytes_to_copy(length)?;
         self.cx.reserve_memory(length)?;
         let mut bytes = vec![0; length];
         self.read(at, &mut bytes).map(|()| bytes)
@@ -100,7 +100,7 @@ impl<'h, 'c, 's, T: DataType> ModuleValueHandle<'h, 'c, 's, T> {
 
     /// Returns whether the command is being replayed from a primary or a file. Redis modules
     /// propagate some failed commands too, and replying with an error would abort the load.
-    pub fn is_replayed(&self) -> bool {
+    pub fn is_replaying(&self) -> bool {
         self.cx.caller.sender.is_trusted()
     }
 
@@ -108,12 +108,12 @@ impl<'h, 'c, 's, T: DataType> ModuleValueHandle<'h, 'c, 's, T> {
     /// deadline, and replicas and the change stream receive the whole value. Nothing is written on
     /// failure.
     pub fn save(self, state: &T, event: &'static str) -> CommandResult {
-        self.store(state, event, DescribedChange::UNDESCRIBED)
+        self.store(state, event, ChangeCommands::UNDESCRIBED)
     }
 
     /// Like [`save`](ModuleValueHandle::save), but sends the commands from `describe` to replicas
     /// and the change stream. They must be deterministic and must not fail.
-    pub fn save_with_description(
+    pub fn save_and_replicate_as(
         self,
         state: &T,
         event: &'static str,
@@ -121,16 +121,16 @@ impl<'h, 'c, 's, T: DataType> ModuleValueHandle<'h, 'c, 's, T> {
     ) -> CommandResult {
         // A replica that lacks the module would ignore module commands. Send them only if this
         // server can recognize them in the replication stream.
-        if !self.cx.spec.has(Properties::REPLICATES_AS_MODULE) {
+        if !self.cx.spec.has_property(CommandProperties::REPLICATES_AS_MODULE) {
             return self.save(state, event);
         }
-        let change = DescribedChange::partial_update(self.cx, self.key, |it| {
+        let change = ChangeCommands::partial_update(self.cx, self.key, |it| {
             describe().into_iter().for_each(|command| it.add(command));
         });
         self.store(state, event, change)
     }
 
-    fn store(self, state: &T, event: &'static str, change: DescribedChange) -> CommandResult {
+    fn store(self, state: &T, event: &'static str, change: ChangeCommands) -> CommandResult {
         let ModuleValueHandle { cx, key, expires_at, mut body, id, stored_length, .. } = self;
         let body_length = state.body_length();
         let state = &state.encode();
@@ -147,19 +147,19 @@ impl<'h, 'c, 's, T: DataType> ModuleValueHandle<'h, 'c, 's, T> {
         }
         let header = ModuleValueHeader { module_type: ModuleType::of::<T>(), body_length, state };
         let events = [(KeyEvents::MODULE, event)];
-        if id.is_some() || body_length > LONGEST_INLINE {
+        if id.is_some() || body_length > MAX_INLINE_BODY_LENGTH {
             // `RESTORE` in a transaction may have left a long value in one record.
-            let may_stay_packed = id.is_none() && stored_length > LONGEST_INLINE;
+            let may_stay_packed = id.is_none() && stored_length > MAX_INLINE_BODY_LENGTH;
             let has_root = id.is_some();
             let id = id.unwrap_or_else(|| CollectionId::new(Slot::for_key(key), random()));
             let root =
                 Value { bytes: header.encode_root(id), tag: Self::TYPE.root_tag(), expires_at };
             if has_room(cx, key, &root, body.changed_chunks(body_length))? {
-                cx.limits().check(key, root.bytes.len())?;
+                cx.batch_limits().check_write(key, root.bytes.len())?;
                 let chunks = body
                     .changed_chunks(body_length)
-                    .map(|(at, it)| (position_suffix(at as u64), it));
-                return change.write(cx, |cx| {
+                    .map(|(at, it)| (encode_position_suffix(at as u64), it));
+                return change.record_writes(cx, |cx| {
                     stage_chunks(cx, (id, CollectionPart::Body), chunks);
                     if has_root {
                         cx.rewrite_root_record(key, root, events[0])
@@ -172,18 +172,18 @@ impl<'h, 'c, 's, T: DataType> ModuleValueHandle<'h, 'c, 's, T> {
                 return Err(WRITE_TOO_LARGE);
             }
         }
-        cx.limits().check(key, state.len() + body_length)?;
+        cx.batch_limits().check_write(key, state.len() + body_length)?;
         let Ok(bytes) =
             header.pack(|all| body.read(0, all, |_| Ok::<_, Infallible>(Chunk::MISSING)));
         let packed = Value { bytes, tag: Self::TYPE.tag(), expires_at };
-        change.write(cx, |cx| cx.put(key, &packed, &events))
+        change.record_writes(cx, |cx| cx.put(key, &packed, &events))
     }
 
     fn count_access(&mut self, at: usize, length: usize) -> CommandResult {
         self.accesses += 1;
         match self.accesses {
             _ if at.saturating_add(length) > MAX_BODY => Err(BAD_LENGTH),
-            ACCESSES_ON_WORKER => self.cx.work_budget().expect_long_work(),
+            ACCESSES_ON_WORKER => self.cx.work_budget().declare_slow_operation(),
             MAX_ACCESSES.. => Err(TOO_MANY_ACCESSES),
             _ => Ok(()),
         }
@@ -206,7 +206,7 @@ impl<T: DataType> ModuleBody for ModuleValueHandle<'_, '_, '_, T> {
 
 /// Returns a copy of the record at `key`. If the value is stored in several records, this also
 /// locks the value.
-pub(super) fn find(
+pub(super) fn find_record(
     cx: &mut Context<'_, '_>,
     key: &[u8],
     value_type: ValueType,
@@ -216,7 +216,9 @@ pub(super) fn find(
         false => Err(CommandError::WrongType),
     };
     let found = cx.with_memory_meter(|cx, memory| {
-        cx.read(key, |entry| check(entry.tag, entry.value).and_then(|()| copy(entry, memory)))
+        cx.read(key, |entry| {
+            check(entry.tag, entry.value).and_then(|()| copy_within_budget(entry, memory))
+        })
     })?;
     match found.transpose()? {
         Some(root) if is_root(root.tag) => {
@@ -233,12 +235,13 @@ fn load_chunk(
     id: Option<CollectionId>,
     start: usize,
 ) -> Result<Chunk, CommandError> {
-    cx.work_budget().count_element()?;
+    cx.work_budget().record_element_read()?;
     let Some(id) = id else { return Ok(Chunk::MISSING) };
-    let key = id.element_key(CollectionPart::Body, &position_suffix(start as u64));
+    let key = id.element_key(CollectionPart::Body, &encode_position_suffix(start as u64));
     let found = Elements::open_parts(cx, id, CHUNKS).read(&key, |chunk| chunk.try_into().ok())?;
     let bytes = found.unwrap_or(Some([0; CHUNK])).ok_or(MALFORMED)?;
-    let key = id.element_key(CollectionPart::Body, &position_suffix((start + PATCH_OFFSET) as u64));
+    let key = id
+        .element_key(CollectionPart::Body, &encode_position_suffix((start + PATCH_OFFSET) as u64));
     let patch = Elements::open_parts(cx, id, CHUNKS).read(&key, ChunkPatch::decode)?;
     Ok(Chunk::from_stored(bytes, patch.unwrap_or(Some(ChunkPatch::EMPTY)).ok_or(MALFORMED)?))
 }
@@ -253,6 +256,6 @@ fn has_room<'a>(
     let (chunks, bytes) =
         chunks.fold((0, 0), |(count, bytes), (_, it)| (count + 1, bytes + it.len()));
     let bytes = bytes + root.bytes.len() + 2 * key.len();
-    cx.work_budget().expect_bytes(bytes)?;
-    cx.limits().has_room_for_elements(chunks + 2, bytes)
+    cx.work_budget().declare_bytes_to_copy(bytes)?;
+    cx.batch_limits().has_room_for_elements(chunks + 2, bytes)
 }

@@ -106,7 +106,7 @@ impl Context<'_, '_> {
             (CommandMode::Transaction, NullReplyKind::Bulk) => reply.null(),
         }
         let keys = keys.iter().map(|key| (*key).into()).collect();
-        let until = timeout.duration().map(|span| clock::monotonic() + span);
+        let until = timeout.duration().map(|span| clock::monotonic_now() + span);
         let awaited = awaited_by(self.spec);
         let awaited = AwaitedKeys { keys, until, runs_again: false, request: None, awaited };
         self.call.deferred = Some(DeferredWork::Keys(Box::new(awaited)));
@@ -115,7 +115,7 @@ impl Context<'_, '_> {
 
     /// Restricts a blocked command's wakeups to stream changes that affect a consumer group. Call
     /// this after [`wait_for_keys`](Context::wait_for_keys).
-    pub fn await_group(&mut self, awaited: WaitCondition) {
+    pub fn set_group_wait_condition(&mut self, awaited: WaitCondition) {
         if let Some(DeferredWork::Keys(keys)) = &mut self.call.deferred {
             keys.awaited = awaited;
         }
@@ -124,7 +124,7 @@ impl Context<'_, '_> {
     /// Replaces the request that runs when the client is unblocked. Call this after
     /// [`wait_for_keys`](Context::wait_for_keys) if the original would mean something different by
     /// then, as `XREAD … $` does.
-    pub fn run_again_as(&mut self, request: OwnedRequest) {
+    pub fn set_retry_request(&mut self, request: OwnedRequest) {
         if let Some(DeferredWork::Keys(awaited)) = &mut self.call.deferred {
             awaited.request = Some(request);
         }
@@ -133,13 +133,13 @@ impl Context<'_, '_> {
     /// Schedules a blocked command to run again after `pause`, even if no key is written. `request`
     /// builds the new request from the remaining timeout. Call this after
     /// [`wait_for_keys`](Context::wait_for_keys).
-    pub fn run_again_after(
+    pub fn schedule_retry(
         &mut self,
         pause: Duration,
         request: impl FnOnce(Duration) -> OwnedRequest,
     ) {
         let Some(DeferredWork::Keys(awaited)) = &mut self.call.deferred else { return };
-        let moment = clock::monotonic() + pause;
+        let moment = clock::monotonic_now() + pause;
         if awaited.until.is_some_and(|until| until <= moment) {
             return;
         }

@@ -12,7 +12,7 @@ use aryavarth_acl::spec::flags::Flags;
 use aryavarth_resp::Args;
 
 use super::context::{CommandMode, LARGE_VALUE_BYTES};
-use super::copies::LONG_WRITE;
+use super::copies::LARGE_WRITE_BYTES;
 use crate::error::{CommandResult, DISCONNECTED, RestartReason};
 use crate::{ClientFlags, Context};
 
@@ -39,7 +39,7 @@ pub enum ExecutionThread {
 
 /// Counts and limits the elements of large collections that a command reads.
 #[derive(Clone, Copy, Debug)]
-pub struct ElementReads {
+pub struct ElementReadCounter {
     count: usize,
     /// Number of elements that the command may read on this thread.
     most: usize,
@@ -49,11 +49,11 @@ pub struct ElementReads {
     may_wait: bool,
 }
 
-impl ElementReads {
-    pub const UNLIMITED: ElementReads =
-        ElementReads { count: 0, most: usize::MAX, has_other_keys: false, may_wait: true };
-    pub(super) const ON_WORKER: ElementReads =
-        ElementReads { most: MAX_ELEMENTS_ON_WORKER, ..ElementReads::UNLIMITED };
+impl ElementReadCounter {
+    pub const UNLIMITED: ElementReadCounter =
+        ElementReadCounter { count: 0, most: usize::MAX, has_other_keys: false, may_wait: true };
+    pub(super) const ON_WORKER: ElementReadCounter =
+        ElementReadCounter { most: MAX_ELEMENTS_ON_WORKER, ..ElementReadCounter::UNLIMITED };
 
     /// Returns the number of elements that the command has read.
     pub fn count(&self) -> usize {
@@ -63,7 +63,7 @@ impl ElementReads {
 
 /// Returns whether the requests together have too many arguments or bytes to run on a worker.
 #[inline]
-pub fn exceed_worker_limits<'a>(requests: impl IntoIterator<Item = Args<'a>>) -> bool {
+pub fn exceeds_worker_limits<'a>(requests: impl IntoIterator<Item = Args<'a>>) -> bool {
     let add = |(words, bytes), args: Args<'_>| (words + args.len(), bytes + args.total_bytes());
     let (words, bytes) = requests.into_iter().fold((0, 0), add);
     words > MAX_ARGUMENTS_ON_WORKER || bytes >= LARGE_VALUE_BYTES
@@ -73,8 +73,8 @@ pub fn exceed_worker_limits<'a>(requests: impl IntoIterator<Item = Args<'a>>) ->
 /// thread. This excludes scripts, which have their own thread, and commands that change the
 /// connection's state.
 #[inline]
-pub fn is_offloaded_immediately(spec: &CommandSpec, args: Args<'_>) -> bool {
-    exceed_worker_limits([args])
+pub fn should_offload_immediately(spec: &CommandSpec, args: Args<'_>) -> bool {
+    exceeds_worker_limits([args])
         && !spec.waits_for_keys()
         && (spec.is_about_server || needs_only_keys(spec))
 }
@@ -100,12 +100,14 @@ impl WorkBudget<'_, '_, '_> {
     /// Fails if that is too many for a worker, in which case the command is restarted on another
     /// thread.
     #[inline]
-    pub(crate) fn expect_elements(&mut self, count: u64) -> CommandResult {
+    pub(crate) fn declare_element_reads(&mut self, count: u64) -> CommandResult {
         let reads = &self.cx.access.element_reads;
         if reads.count.saturating_add(count as usize) <= reads.most {
             return Ok(());
         }
-        if !self.is_movable() && self.cx.access.thread != ExecutionThread::WorkerInMovableUnit {
+        if !self.is_command_offloadable()
+            && self.cx.access.thread != ExecutionThread::WorkerInMovableUnit
+        {
             return Ok(());
         }
         Err(RestartReason::OtherThread.into())
@@ -117,14 +119,18 @@ impl WorkBudget<'_, '_, '_> {
     /// Fails if that is too much for a worker, in which case the command is restarted on another
     /// thread, or if it exceeds the client memory budget.
     #[inline]
-    pub fn expect_bytes(&mut self, bytes: usize) -> CommandResult {
-        if bytes < LONG_WRITE { self.cx.check_memory() } else { self.expect_many_bytes(bytes) }
+    pub fn declare_bytes_to_copy(&mut self, bytes: usize) -> CommandResult {
+        if bytes < LARGE_WRITE_BYTES {
+            self.cx.check_memory()
+        } else {
+            self.expect_many_bytes(bytes)
+        }
     }
 
     #[cold]
     fn expect_many_bytes(&mut self, bytes: usize) -> CommandResult {
         if bytes >= LARGE_VALUE_BYTES {
-            self.expect_long_work()?;
+            self.declare_slow_operation()?;
         }
         if self.cx.spec.may_write() { self.cx.charge_write(bytes) } else { self.cx.check_memory() }
     }
@@ -133,9 +139,9 @@ impl WorkBudget<'_, '_, '_> {
     ///
     /// # Errors
     /// Fails if the record is too long for a worker or cannot be read.
-    pub fn expect_value(&mut self, key: &[u8]) -> CommandResult {
+    pub fn declare_full_value_read(&mut self, key: &[u8]) -> CommandResult {
         let length = self.cx.find_value_prefix(key, |_, length| length)?;
-        self.expect_bytes(length.unwrap_or(0))
+        self.declare_bytes_to_copy(length.unwrap_or(0))
     }
 
     /// Returns whether the command is running on a worker and can still be restarted on another
@@ -144,7 +150,7 @@ impl WorkBudget<'_, '_, '_> {
     pub(super) fn can_be_offloaded(&self) -> bool {
         self.cx.access.element_reads.most != usize::MAX
             && (self.cx.access.thread == ExecutionThread::WorkerInMovableUnit
-                || self.is_movable() && needs_only_keys(self.cx.spec))
+                || self.is_command_offloadable() && needs_only_keys(self.cx.spec))
     }
 
     /// Declares that a potentially blocking command will not block with its current arguments.
@@ -159,9 +165,9 @@ impl WorkBudget<'_, '_, '_> {
     /// On a worker, fails if the command can be restarted on another thread. On that thread, fails
     /// if the client has disconnected.
     #[cold]
-    pub fn expect_long_work(&mut self) -> CommandResult {
+    pub fn declare_slow_operation(&mut self) -> CommandResult {
         self.check_client_alive()?;
-        self.expect_elements(u64::MAX)
+        self.declare_element_reads(u64::MAX)
     }
 
     /// Fails if the command is running on a dedicated thread and its client has been killed or its
@@ -206,27 +212,27 @@ impl WorkBudget<'_, '_, '_> {
     /// Returns whether this individual command can be moved to another thread. It cannot if it is
     /// part of a transaction, which moves only as a whole, or if it may block, which requires
     /// holding the write queue lock.
-    pub fn is_movable(&self) -> bool {
+    pub fn is_command_offloadable(&self) -> bool {
         self.cx.mode == CommandMode::Single
             && !(self.cx.spec.waits_for_keys() && self.cx.access.element_reads.may_wait)
     }
 
     /// Returns whether the request is so large that the command must leave its worker.
     #[inline]
-    pub fn has_long_request(&self, args: Args<'_>) -> bool {
-        is_offloaded_immediately(self.cx.spec, args) && self.is_movable()
+    pub fn is_large_request(&self, args: Args<'_>) -> bool {
+        should_offload_immediately(self.cx.spec, args) && self.is_command_offloadable()
     }
 
     /// Counts one element read by the command, and checks its memory usage.
     #[inline]
-    pub fn count_element(&mut self) -> CommandResult {
-        self.count_elements(1)
+    pub fn record_element_read(&mut self) -> CommandResult {
+        self.record_element_reads(1)
     }
 
-    /// Like [`count_element`](WorkBudget::count_element), but for `count` elements that were read
+    /// Like [`record_element_read`](WorkBudget::record_element_read), but for `count` elements that were read
     /// together.
-    pub(super) fn count_elements(&mut self, count: usize) -> CommandResult {
-        self.expect_elements(count as u64)?;
+    pub(super) fn record_element_reads(&mut self, count: usize) -> CommandResult {
+        self.declare_element_reads(count as u64)?;
         let before = self.cx.access.element_reads.count;
         self.cx.access.element_reads.count += count;
         if before % REPIN_INTERVAL + count >= REPIN_INTERVAL {
@@ -238,14 +244,14 @@ impl WorkBudget<'_, '_, '_> {
 
     /// Pins the command to its thread before it writes elements in separate batches, because a
     /// restart would write them all again.
-    pub(crate) fn finish_on_thread(&mut self) {
+    pub(crate) fn pin_to_current_thread(&mut self) {
         self.cx.access.element_reads.most = usize::MAX;
     }
 
     /// Marks the command as having written, after which it can no longer be restarted on another
     /// thread.
     #[inline]
-    pub(crate) fn stay_on_thread(&mut self) {
+    pub(crate) fn mark_not_restartable(&mut self) {
         self.cx.access.element_reads.most = usize::MAX;
         self.cx.access.has_written = true;
         self.begin_write();
@@ -261,7 +267,7 @@ impl WorkBudget<'_, '_, '_> {
     /// Like [`begin_write`](Self::begin_write), but for writing the elements of a new collection.
     /// The new elements take extra disk space until the old collection is cleaned up, even if the
     /// command only removes data.
-    pub(crate) fn begin_new_elements(&mut self) {
+    pub(crate) fn begin_new_collection_write(&mut self) {
         let claim = self.cx.spec.disk_reserve_claim().min(aryavarth::SpaceClaim::Remainder);
         self.cx.access.begin_write(self.cx.call.queue_id, claim);
     }

@@ -7,17 +7,17 @@
 //! Every write carries its keyspace events, which the handle either chooses itself or receives as
 //! an argument.
 
-use aryavarth::{Effect, KeyspaceNumber, UnixMillis};
+use aryavarth::{KeyspaceNumber, UnixMillis, WriteEffect};
 use aryavarth_acl::KeyOpenMode;
 use aryavarth_settings::KeyEvents;
 use aryavarth_types::elements::{self, CollectionId};
 use aryavarth_types::types::{self, ValueType};
-use aryavarth_write_path::{BatchNote, QueueState, StageOutcome, WakeReason};
+use aryavarth_write_path::{BatchAnnotation, QueueState, StageOutcome, WakeReason};
 
-use super::awaited_keys::wakeup_kind;
+use super::awaited_keys::wake_reason_for_command;
 use super::changes;
 use super::context::Value;
-use super::copies::copy;
+use super::copies::copy_within_budget;
 use super::elements::CollectionRoot;
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
@@ -34,9 +34,9 @@ const NEW: Event = (KeyEvents::NEW, "new");
 impl Context<'_, '_> {
     /// Writes a value of any type and publishes `events`. If its deadline has passed, the key is
     /// [removed](Context::remove) instead. Nothing is written if the
-    /// [limit check](super::batch_limits::BatchLimits::check) fails.
+    /// [limit check](super::batch_limits::BatchLimits::check_write) fails.
     pub(super) fn put(&mut self, key: &[u8], value: &Value, events: &[Event]) -> CommandResult {
-        self.write(key, value.effect(), events)
+        self.write(key, value.as_write_effect(), events)
     }
 
     /// Sets or clears a key's expiration time, and returns whether the key exists. A time in the
@@ -50,22 +50,23 @@ impl Context<'_, '_> {
         deadline: Option<UnixMillis>,
     ) -> Result<bool, CommandError> {
         // For a large collection, this copies only its metadata and not its elements.
-        let found =
-            self.with_memory_meter(|cx, memory| cx.look_up(key, |entry| copy(entry, memory)))?;
+        let found = self.with_memory_meter(|cx, memory| {
+            cx.look_up(key, |entry| copy_within_budget(entry, memory))
+        })?;
         let Some(value) = found.transpose()? else { return Ok(false) };
         let change =
-            changes::DescribedChange::partial_update(self, key, |it| it.set_deadline(deadline));
+            changes::ChangeCommands::partial_update(self, key, |it| it.set_deadline(deadline));
         let event = if deadline.is_some() { EXPIRE } else { PERSIST };
         let earlier = value.expires_at;
         let value = Value { expires_at: deadline, ..value };
-        change.write(self, |cx| {
+        change.record_writes(self, |cx| {
             if deadline.is_some_and(|at| at <= cx.now()) {
                 return cx.put(key, &value, &[event]);
             }
             if types::is_root(value.tag) {
                 return cx.rewrite_root_record(key, value, event);
             }
-            cx.replacing_by_copy(is_long(&value), |cx| {
+            cx.with_reserved_space_for_copy(is_large_single_record(&value), |cx| {
                 // Most keys get an expiration time only once, so a second change suggests that more
                 // will follow. Move the value into separate records, so that later changes do not
                 // have to copy it.
@@ -84,7 +85,7 @@ impl Context<'_, '_> {
     ///
     /// The copy may use more of the reserved disk space than an ordinary update, because a large
     /// value might not fit otherwise. This is safe because the amount of live data barely changes.
-    pub(super) fn replacing_by_copy<R>(
+    pub(super) fn with_reserved_space_for_copy<R>(
         &mut self,
         is_large: bool,
         work: impl FnOnce(&mut Self) -> R,
@@ -106,18 +107,22 @@ impl Context<'_, '_> {
         root: Value,
         event: Event,
     ) -> CommandResult {
-        self.limits().check(key, root.bytes.len())?;
+        self.batch_limits().check_write(key, root.bytes.len())?;
         let (value, expires_at) = types::encode_record(root.tag, root.bytes, root.expires_at);
         if expires_at.is_some_and(|at| at <= self.now()) {
             self.remove(key);
         } else {
-            self.stage(key, Effect::Set { value: &value, tag: root.tag, expires_at }, &[event]);
+            self.stage(
+                key,
+                WriteEffect::Set { value: &value, tag: root.tag, expires_at },
+                &[event],
+            );
         }
         Ok(())
     }
 
     /// Runs `work` atomically, rolling back all its writes if it fails. The open batch cannot be
-    /// proposed in between, so call [`check_all`](super::batch_limits::BatchLimits::check_all)
+    /// proposed in between, so call [`check_all`](super::batch_limits::BatchLimits::check_writes)
     /// first when writing long values.
     pub fn write_atomically<R>(
         &mut self,
@@ -146,40 +151,45 @@ impl Context<'_, '_> {
     pub(super) fn write(
         &mut self,
         key: &[u8],
-        effect: Effect<'_>,
+        effect: WriteEffect<'_>,
         events: &[Event],
     ) -> CommandResult {
-        if let Effect::Set { value, tag, expires_at } = effect
-            && let Some((value, end)) = types::expiring_hash_record(tag, value, expires_at)
+        if let WriteEffect::Set { value, tag, expires_at } = effect
+            && let Some((value, end)) = types::encode_expiring_hash(tag, value, expires_at)
         {
             // All fields of this hash have deadlines, so its record expires with the last of them.
-            let effect = Effect::Set { value: &value, tag, expires_at: Some(end) };
+            let effect = WriteEffect::Set { value: &value, tag, expires_at: Some(end) };
             return self.write_record(key, effect, events);
         }
         self.write_record(key, effect, events)
     }
 
     #[inline]
-    fn write_record(&mut self, key: &[u8], effect: Effect<'_>, events: &[Event]) -> CommandResult {
-        if let Effect::Set { value, expires_at, .. } = effect {
-            self.limits().check(key, value.len())?;
+    fn write_record(
+        &mut self,
+        key: &[u8],
+        effect: WriteEffect<'_>,
+        events: &[Event],
+    ) -> CommandResult {
+        if let WriteEffect::Set { value, expires_at, .. } = effect {
+            self.batch_limits().check_write(key, value.len())?;
             if expires_at.is_some_and(|at| at <= self.now()) {
                 self.remove(key);
                 return Ok(());
             }
         }
         self.stage(key, effect, events);
-        if let Effect::Set { value, tag, .. } = effect
+        if let WriteEffect::Set { value, tag, .. } = effect
             && let Some(id) = CollectionId::from_record(tag, value)
         {
             let keyspace = self.access.keyspace.number();
-            stage_owner(self.queue(), id, (keyspace, key));
+            stage_collection_owner_record(self.queue(), id, (keyspace, key));
         }
         Ok(())
     }
 
     /// Rewrites the root of a large collection after its metadata has changed. The caller must have
-    /// [checked](crate::handles::selection::Selections::has_room_for_difference) that the batch has
+    /// [checked](crate::handles::selection::PartialCollections::has_room_for_difference) that the batch has
     /// room.
     pub(super) fn replace_root(
         &mut self,
@@ -192,7 +202,7 @@ impl Context<'_, '_> {
         let bytes = id.encode_root(end, compact);
         let tag = value_type.root_tag();
         let (value, expires_at) = types::encode_record(tag, bytes, expires_at);
-        self.stage(key, Effect::Set { value: &value, tag, expires_at }, &[event]);
+        self.stage(key, WriteEffect::Set { value: &value, tag, expires_at }, &[event]);
     }
 
     /// Removes the key, and publishes `del` if it existed.
@@ -202,10 +212,10 @@ impl Context<'_, '_> {
 
     /// Removes the key, and publishes `events` if it existed.
     pub(super) fn remove_with_events(&mut self, key: &[u8], events: &[Event]) {
-        self.stage(key, Effect::Remove, events);
+        self.stage(key, WriteEffect::Remove, events);
     }
 
-    fn stage(&mut self, key: &[u8], effect: Effect<'_>, events: &[Event]) {
+    fn stage(&mut self, key: &[u8], effect: WriteEffect<'_>, events: &[Event]) {
         if let Err(error) = super::opening::check_key_access(self, key, KeyOpenMode::Write) {
             // Save the error, which is reported when the command finishes.
             self.access.refused_write = Some(error);
@@ -216,11 +226,11 @@ impl Context<'_, '_> {
             // A shard may be split while a command runs on another thread, in which case its writes
             // are rejected later.
             self.data().is_sharded()
-                || self.data().write_queues.queue_of(key) == self.call.queue_id,
+                || self.data().write_queues.queue_for_key(key) == self.call.queue_id,
             "the key belongs to the queue of the command"
         );
         debug_assert!(!self.queue().locks().is_key_locked(key), "a command waits for locked keys");
-        self.work_budget().stay_on_thread();
+        self.work_budget().mark_not_restartable();
         if self.data().eviction.uses.tracking_mode() == AccessTrackingMode::Counts
             && !self.access.has_looked_up
         {
@@ -230,29 +240,32 @@ impl Context<'_, '_> {
         }
         let notes = self.has_notifications().then(|| self.notes_of_record(key, effect, events));
         self.access.may_make_room = false;
-        let is_described = changes::descriptions_enabled(self);
+        let is_described = changes::is_change_capture_enabled(self);
         if is_described {
-            changes::describe_record_write(self, key, effect);
+            changes::capture_record_write(self, key, effect);
         }
-        let change =
-            if effect == Effect::Remove { WakeReason::Any } else { wakeup_kind(self.spec) };
+        let change = if effect == WriteEffect::Remove {
+            WakeReason::Any
+        } else {
+            wake_reason_for_command(self.spec)
+        };
         let first = self.call.first_own;
         let keyspace = self.access.keyspace.number();
         let state = self.queue();
         let staged = state.stage_in_transaction(first, keyspace, key, effect, change);
         if staged == StageOutcome::Added && is_described {
-            state.mark_last_described();
+            state.mark_last_write_replicated();
         }
         if let Some(mut notes) = notes {
             if staged == StageOutcome::Replaced {
                 // An operation can be attributed to only one client, and that client was already
                 // recorded for the operation being replaced.
-                notes.retain(|note| !matches!(note, BatchNote::Author { .. }));
+                notes.retain(|note| !matches!(note, BatchAnnotation::Author { .. }));
             }
-            state.annotate(notes);
+            state.add_annotations(notes);
         }
-        let batch = state.open_batch();
-        self.depend_on(batch);
+        let batch = state.open_batch_id();
+        self.add_commit_dependency(batch);
     }
 
     /// Notifies watchers, subscribers and replicas of a change that touched only the elements of
@@ -268,17 +281,17 @@ impl Context<'_, '_> {
             false => Vec::new(),
         };
         self.work_budget().begin_write();
-        let is_described = changes::descriptions_enabled(self);
+        let is_described = changes::is_change_capture_enabled(self);
         if is_described {
-            self.work_budget().stay_on_thread();
-            changes::describe_element_write(self, key);
+            self.work_budget().mark_not_restartable();
+            changes::capture_element_write(self, key);
         }
         let keyspace = self.access.keyspace.number();
-        let change = wakeup_kind(self.spec);
+        let change = wake_reason_for_command(self.spec);
         let state = self.queue();
         state.notify_key_written(keyspace, key, change);
         if state.observes_all_changes() {
-            notes.push(BatchNote::Changed { keyspace, key: key.into() });
+            notes.push(BatchAnnotation::Changed { keyspace, key: key.into() });
         }
         if notes.is_empty() && !is_described {
             return;
@@ -287,11 +300,11 @@ impl Context<'_, '_> {
             // The command changed nothing (for example, `HSET` with the same value), but
             // notifications are only delivered with a write. Rewrite a metadata record to carry
             // them.
-            stage_owner(state, id, (keyspace, key));
+            stage_collection_owner_record(state, id, (keyspace, key));
         }
-        state.annotate(notes);
-        let batch = state.open_batch();
-        self.depend_on(batch);
+        state.add_annotations(notes);
+        let batch = state.open_batch_id();
+        self.add_commit_dependency(batch);
     }
 
     /// Returns whether the command's writes may need to notify clients.
@@ -306,11 +319,12 @@ impl Context<'_, '_> {
     fn notes_of_record(
         &mut self,
         key: &[u8],
-        effect: Effect<'_>,
+        effect: WriteEffect<'_>,
         events: &[Event],
-    ) -> Vec<BatchNote> {
-        let is_removed = effect == Effect::Remove;
-        let is_absent = (is_removed || self.data().enabled_key_events().publishes(KeyEvents::NEW))
+    ) -> Vec<BatchAnnotation> {
+        let is_removed = effect == WriteEffect::Remove;
+        let is_absent = (is_removed
+            || self.data().enabled_key_events().should_publish(KeyEvents::NEW))
             && self.look_up_value_prefix(key, |_, _| ()).is_ok_and(|found| found.is_none());
         match (is_absent, is_removed) {
             (false, _) => self.notes_of(key, events),
@@ -322,7 +336,7 @@ impl Context<'_, '_> {
 
     /// Builds the notifications that clients receive once a write is committed.
     #[cold]
-    fn notes_of(&self, key: &[u8], events: &[Event]) -> Vec<BatchNote> {
+    fn notes_of(&self, key: &[u8], events: &[Event]) -> Vec<BatchAnnotation> {
         let mut notes = Vec::new();
         let observed = self.data().write_queues.observers();
         for (class, event) in events {
@@ -330,7 +344,7 @@ impl Context<'_, '_> {
         }
         if let Some(&client) = self.caller.author {
             self.data().host.note_own_write(client, key);
-            notes.push(BatchNote::Author { client, key: key.into() });
+            notes.push(BatchAnnotation::Author { client, key: key.into() });
         }
         notes
     }
@@ -342,23 +356,23 @@ impl Context<'_, '_> {
             let observed = self.data().write_queues.observers();
             let database = self.access.database;
             observed.record_event(&mut notes, class, event, database, key);
-            self.queue().annotate(notes);
+            self.queue().add_annotations(notes);
         }
     }
 }
 
 /// Returns whether a value is a single record of at least several kilobytes.
-pub(super) fn is_long(value: &Value) -> bool {
+pub(super) fn is_large_single_record(value: &Value) -> bool {
     value.bytes.len() >= elements::MIN_SPLIT_LENGTH
 }
 
 /// Stages the owner record that links a large collection to its key. The sweep uses it to detect
 /// that the collection has been deleted.
-pub(crate) fn stage_owner(
+pub(crate) fn stage_collection_owner_record(
     state: &mut QueueState,
     id: CollectionId,
     (keyspace, key): (KeyspaceNumber, &[u8]),
 ) {
-    let (element, owner) = id.owner_record(keyspace, key);
+    let (element, owner) = id.encode_owner_record(keyspace, key);
     state.stage_element(&element, Some(&owner));
 }

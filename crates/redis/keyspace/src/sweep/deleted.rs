@@ -8,7 +8,7 @@ use aryavarth_write_path::{QueueState, planted};
 use crate::Data;
 use crate::bookkeeping::BookkeepingBatch;
 use crate::error::CommandError;
-use crate::sweep::{REMOVAL_BYTES, batch_limit, queue_of};
+use crate::sweep::{REMOVAL_BYTES, batch_limit, queue_for_collection};
 
 /// Maximum number of collections per batch, which bounds the checks made while the write queue is
 /// locked.
@@ -53,7 +53,7 @@ impl RootStatus {
 
 /// The result of [`sweep_deleted_collections`].
 #[derive(Default)]
-pub(crate) struct CollectionRemoval {
+pub(crate) struct CollectionSweepOutcome {
     pub batch: Option<BookkeepingBatch>,
     /// Number of records that the batch removes.
     pub records: usize,
@@ -63,7 +63,7 @@ pub(crate) struct CollectionRemoval {
     pub failure: Option<CommandError>,
 }
 
-impl CollectionRemoval {
+impl CollectionSweepOutcome {
     fn unless_failed<T: Default>(&mut self, result: Result<T, CommandError>) -> T {
         result.map_err(|error| self.failure = Some(error)).unwrap_or_default()
     }
@@ -74,15 +74,16 @@ impl CollectionRemoval {
 pub(crate) fn sweep_deleted_collections(
     data: &Data,
     candidates: &mut Vec<CollectionId>,
-) -> CollectionRemoval {
-    let mut removal = CollectionRemoval::default();
+) -> CollectionSweepOutcome {
+    let mut removal = CollectionSweepOutcome::default();
     let Some(&last) = candidates.last() else { return removal };
-    let queue_id = queue_of(data, last);
+    let queue_id = queue_for_collection(data, last);
     let mut room = batch_limit(data, last);
     let mut found = Vec::new();
     while room > 0
         && found.len() < COLLECTIONS_AT_ONCE
-        && let Some(id) = candidates.pop_if(|id| *id == last || queue_of(data, *id) == queue_id)
+        && let Some(id) =
+            candidates.pop_if(|id| *id == last || queue_for_collection(data, *id) == queue_id)
     {
         let keys = removal.unless_failed(keys_without_root(data, id, room));
         room = room.saturating_sub(keys.iter().map(|key| weight(key)).sum());
@@ -111,10 +112,10 @@ pub(crate) fn sweep_deleted_collections(
             keys.iter().for_each(|key| state.stage_element(key, None));
             // Invalidate the cached length, because restoring a backup may bring this collection
             // back.
-            state.drop_summary(*id);
+            state.invalidate_summary(*id);
         }
     });
-    CollectionRemoval {
+    CollectionSweepOutcome {
         batch: Some(batch),
         records: found.iter().map(|(_, keys)| keys.len()).sum(),
         unfinished: found.last().map(|(id, _)| *id).filter(|id| Some(*id) == unfinished),
@@ -162,13 +163,16 @@ fn is_removable(
     id: CollectionId,
 ) -> Result<bool, CommandError> {
     let key = id.element_key(CollectionPart::Owner, &[]);
-    let has_moved = data.write_queues.queue_of(&key) != state.queue_id();
-    if has_moved || state.locks().is_collection_locked(id) || state.find_element(&key).is_some() {
+    let has_moved = data.write_queues.queue_for_key(&key) != state.queue_id();
+    if has_moved
+        || state.locks().is_collection_locked(id)
+        || state.find_element_change(&key).is_some()
+    {
         return Ok(false);
     }
     let owner = value_or_empty(data, &key)?;
     if decode_owner(&owner)
-        .is_some_and(|(keyspace, key)| state.find_uncommitted(keyspace, key).is_some())
+        .is_some_and(|(keyspace, key)| state.find_uncommitted_write(keyspace, key).is_some())
     {
         return Ok(false);
     }

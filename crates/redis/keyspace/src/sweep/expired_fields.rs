@@ -13,10 +13,10 @@
 use aryavarth_resp::{Command, cmd};
 use aryavarth_settings::KeyEvents;
 use aryavarth_types::elements::{
-    CollectionId, CollectionPart, ElementRef, decode_owner, name_from_suffix, name_suffix,
+    CollectionId, CollectionPart, ElementRef, decode_name_suffix, decode_owner, encode_name_suffix,
     split_deadline, suffix,
 };
-use aryavarth_write_path::{BatchNote, ChangedRecords, EncodedCommands, QueueState};
+use aryavarth_write_path::{BatchAnnotation, ChangedRecords, EncodedCommands, QueueState};
 
 use super::elements;
 use crate::Data;
@@ -29,7 +29,7 @@ use crate::sweep::{batch_limit, lock_collection_queue};
 /// locked.
 const MAX_FIELDS_PER_BATCH: usize = 128;
 
-pub(super) struct FieldRemoval {
+pub(super) struct FieldSweepOutcome {
     pub batch: BookkeepingBatch,
     pub fields: usize,
     /// Whether the hash may have further expired fields.
@@ -40,7 +40,7 @@ pub(super) struct FieldRemoval {
 pub(super) fn sweep_expired_fields(
     data: &Data,
     id: CollectionId,
-) -> Result<Option<FieldRemoval>, CommandError> {
+) -> Result<Option<FieldSweepOutcome>, CommandError> {
     // Halve the limit, because each expiring field is stored as two elements.
     let limit = batch_limit(data, id).div_ceil(2).min(MAX_FIELDS_PER_BATCH);
     let next = data.store.now().0.saturating_add(1).to_be_bytes();
@@ -69,17 +69,19 @@ pub(super) fn sweep_expired_fields(
     let batch = elements::remove(data, state, (id, &removed), |state| {
         // Notify only if a field is removed, rather than just a stale deadline record of a field
         // that still exists.
-        if removed.iter().any(|key| ElementRef { key, value: &[] }.is_in(CollectionPart::Expiring))
+        if removed
+            .iter()
+            .any(|key| ElementRef { key, value: &[] }.belongs_to_part(CollectionPart::Expiring))
         {
-            state.annotate(notes);
+            state.add_annotations(notes);
         }
-        if data.write_queues.observers().wants_descriptions() {
+        if data.write_queues.observers().needs_replication_commands() {
             describe(data, state, id, &removed)
         } else {
             Ok(())
         }
     })?;
-    Ok(batch.map(|batch| FieldRemoval { batch, fields: expired.len(), has_more }))
+    Ok(batch.map(|batch| FieldSweepOutcome { batch, fields: expired.len(), has_more }))
 }
 
 /// Describes the removed fields to replicas as an `HDEL`, if the collection still belongs to a key.
@@ -99,13 +101,14 @@ fn describe(
         |_, it| it.to_vec(),
     )?;
     let Some((keyspace, key)) = owner.as_deref().and_then(decode_owner) else { return Ok(()) };
-    let Some(database) = databases.database_of_keyspace(keyspace) else { return Ok(()) };
+    let Some(database) = databases.database_for_keyspace(keyspace) else { return Ok(()) };
     let place = (databases.keyspace(database), key);
     let root =
         records::with_latest_record(state, place, now, |_, root| CollectionId::from_root(root))?;
-    let fields =
-        removed.iter().filter(|key| ElementRef { key, value: &[] }.is_in(CollectionPart::Expiring));
-    let mut names = fields.map(|key| name_from_suffix(suffix(key))).peekable();
+    let fields = removed
+        .iter()
+        .filter(|key| ElementRef { key, value: &[] }.belongs_to_part(CollectionPart::Expiring));
+    let mut names = fields.map(|key| decode_name_suffix(suffix(key))).peekable();
     if root.flatten() == Some(id) && names.peek().is_some() {
         let removal = names.fold(cmd("HDEL").arg(key), Command::arg);
         state.attach_replication_commands(keyspace, Some(EncodedCommands::from_command(&removal)));
@@ -115,10 +118,12 @@ fn describe(
 
 /// Returns the notifications for a hash whose fields have expired. There are none if the whole hash
 /// has expired, because its key then gets its own events.
-fn notes(data: &Data, id: CollectionId) -> Result<Vec<BatchNote>, CommandError> {
+fn notes(data: &Data, id: CollectionId) -> Result<Vec<BatchAnnotation>, CommandError> {
     let mut notes = Vec::new();
     let observed = data.write_queues.observers();
-    if !data.enabled_key_events().publishes(KeyEvents::HASH) && !observed.observes_all_batches() {
+    if !data.enabled_key_events().should_publish(KeyEvents::HASH)
+        && !observed.observes_all_batches()
+    {
         return Ok(notes);
     }
     let databases = &data.databases;
@@ -126,7 +131,7 @@ fn notes(data: &Data, id: CollectionId) -> Result<Vec<BatchNote>, CommandError> 
     let owner =
         databases.elements_keyspace().reader().read(&owner, |entry| entry.value.to_vec())?;
     let Some((keyspace, key)) = owner.as_deref().and_then(decode_owner) else { return Ok(notes) };
-    let Some(database) = databases.database_of_keyspace(keyspace) else { return Ok(notes) };
+    let Some(database) = databases.database_for_keyspace(keyspace) else { return Ok(notes) };
     let reader = databases.keyspace(database).reader();
     let root = reader.read(key, |entry| CollectionId::from_root(entry.value))?;
     if root.flatten() == Some(id) {
@@ -134,8 +139,8 @@ fn notes(data: &Data, id: CollectionId) -> Result<Vec<BatchNote>, CommandError> 
             // Invalidate the key for tracking clients, and mark the change as covered by
             // `describe`.
             notes.extend([
-                BatchNote::Changed { keyspace, key: key.into() },
-                BatchNote::CoveredElements,
+                BatchAnnotation::Changed { keyspace, key: key.into() },
+                BatchAnnotation::CoveredElements,
             ]);
         }
         observed.record_event(&mut notes, KeyEvents::HASH, "hexpired", database, key);
@@ -153,7 +158,7 @@ fn elements_of_field(
     expired: &[u8],
 ) -> Result<Vec<Vec<u8>>, CommandError> {
     let Some((deadline, name)) = split_deadline(suffix(expired)) else { return Ok(Vec::new()) };
-    let field = id.element_key(CollectionPart::Expiring, &name_suffix(name));
+    let field = id.element_key(CollectionPart::Expiring, &encode_name_suffix(name));
     let current = elements::read(data, changed, &field, |it| split_deadline(it).map(|(at, _)| at))?;
     let own = elements::read(data, changed, expired, |_| expired.to_vec())?;
     Ok(own.into_iter().chain((current.flatten() == Some(deadline)).then_some(field)).collect())

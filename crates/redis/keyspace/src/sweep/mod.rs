@@ -70,26 +70,26 @@ pub fn start(data: &Arc<Data>) -> std::io::Result<JoinHandle<()>> {
         let mut kept = 0;
         let mut due_on_full_disk = Duration::ZERO;
         while let Some(data) =
-            Weak::upgrade(&data).filter(|data| !data.shutdown.is_requested_within(PAUSE))
+            Weak::upgrade(&data).filter(|data| !data.shutdown.wait_timeout(PAUSE))
         {
             // Sweep immediately if the index or the in-memory files are full, because writes are
             // rejected until the garbage is gone.
-            let is_full = data.is_index_full() || data.limit.files_fill_memory();
+            let is_full = data.is_index_full() || data.limit.is_in_memory_storage_full();
             let is_refusing = data.exceeds_limit() && is_full;
-            let is_urgent = is_refusing && version != Some(data.last_version());
+            let is_urgent = is_refusing && version != Some(data.last_sequence());
             let records = data.databases.elements_keyspace().len();
             let is_disk_full = lacks_disk_space(&data);
             let next = if is_disk_full { due_on_full_disk.min(due) } else { due };
-            if clock::monotonic() < next && !is_urgent && records <= kept + kept / 2 {
+            if clock::monotonic_now() < next && !is_urgent && records <= kept + kept / 2 {
                 continue;
             }
-            version = Some(data.last_version());
-            let began = clock::monotonic();
+            version = Some(data.last_sequence());
+            let began = clock::monotonic_now();
             let mut waited = Duration::ZERO;
             let mut batches = 0;
             let mut sweep = Sweep::begin(&data);
             while let Some(batch) = sweep.remove_next(&data) {
-                let proposed = clock::monotonic();
+                let proposed = clock::monotonic_now();
                 let queue = data.write_queues.get(batch.batch.queue_id);
                 sweep.record_outcome(batch.commit(&data));
                 drop(
@@ -97,14 +97,14 @@ pub fn start(data: &Arc<Data>) -> std::io::Result<JoinHandle<()>> {
                         !it.must_wait_for_compaction() || data.shutdown.is_closing()
                     }),
                 );
-                waited += clock::monotonic().saturating_sub(proposed);
+                waited += clock::monotonic_now().saturating_sub(proposed);
                 batches += 1;
             }
             // Records added during the sweep count as growth, because the sweep may have missed
             // them.
             kept = records.saturating_sub(sweep.removed);
             sweep.end();
-            let now = clock::monotonic();
+            let now = clock::monotonic_now();
             let worked = now.saturating_sub(began + waited);
             due = now + pause_after(worked, batches);
             due_on_full_disk = now + worked * PAUSE_FACTOR_ON_FULL_DISK;
@@ -118,7 +118,7 @@ fn lacks_disk_space(data: &Data) -> bool {
     let queues = &data.write_queues;
     let has_refused =
         |id: QueueId| queues.get(id).lock().last_write_error() == Some(BatchError::DiskFull);
-    data.store.fullness() >= DiskFullness::Tight
+    data.store.disk_fullness() >= DiskFullness::Tight
         || queues.active_queue_ids().into_iter().any(has_refused)
 }
 
@@ -137,9 +137,9 @@ pub async fn run_simulated(data: Weak<Data>) {
         let Some(data) = data.upgrade() else { return };
         let mut sweep = Sweep::begin(&data);
         while let Some(BookkeepingBatch { batch, .. }) = sweep.remove_next(&data) {
-            let outcomes = data.write_queues.get(batch.queue_id).outcomes();
+            let outcomes = data.write_queues.get(batch.queue_id).batch_outcomes();
             outcomes.wait_for(batch.number).await;
-            let failure = outcomes.failure(batch.number);
+            let failure = outcomes.batch_error(batch.number);
             sweep.record_outcome(failure.map_or(Ok(()), |error| Err(error.into())));
         }
     }
@@ -264,7 +264,7 @@ impl Sweep {
             self.unfinished = Some(Unfinished::Hash(id));
             return Ok(());
         }
-        let queue_id = queue_of(data, id);
+        let queue_id = queue_for_collection(data, id);
         if is_followed(data, queue_id) {
             let last_of_slot = CollectionId::from_bits(id.to_bits() | u128::from(u64::MAX));
             self.from = Some(Bound::Included(last_of_slot.collection_end_key()));
@@ -316,7 +316,7 @@ fn clear_summaries_of_followed_shards(data: &Data) {
 /// Locks a collection's write queue for a removal. Returns `None` if another writer may be using
 /// the collection or another node leads its shard, leaving the work to a later sweep.
 pub fn lock_collection_queue(data: &Data, id: CollectionId) -> Option<MutexGuard<'_, QueueState>> {
-    let queue_id = queue_of(data, id);
+    let queue_id = queue_for_collection(data, id);
     let mut state = data.write_queues.get(queue_id).lock();
     let is_free =
         !state.locks().is_collection_locked(id) && data.prepare_write_if_leader(&mut state);
@@ -327,10 +327,10 @@ pub fn lock_collection_queue(data: &Data, id: CollectionId) -> Option<MutexGuard
 /// backpressure, and on a nearly full disk, where the batch must fit into half of the space
 /// reserved for removals.
 fn batch_limit(data: &Data, id: CollectionId) -> usize {
-    let queue_id = queue_of(data, id);
+    let queue_id = queue_for_collection(data, id);
     let limit =
-        data.write_queues.get(queue_id).lock().max_background_effects().min(MAX_REMOVALS_PER_BATCH);
-    if data.store.fullness() == DiskFullness::Ample {
+        data.write_queues.get(queue_id).lock().max_background_writes().min(MAX_REMOVALS_PER_BATCH);
+    if data.store.disk_fullness() == DiskFullness::Ample {
         return limit;
     }
     let room = usize::try_from(data.store.available_reserved_bytes(SpaceClaim::Remove))
@@ -338,8 +338,8 @@ fn batch_limit(data: &Data, id: CollectionId) -> usize {
     limit.min((room / 2 / REMOVAL_BYTES).max(1))
 }
 
-pub(crate) fn queue_of(data: &Data, id: CollectionId) -> QueueId {
-    data.write_queues.queue_of(&id.element_key(CollectionPart::Owner, &[]))
+pub(crate) fn queue_for_collection(data: &Data, id: CollectionId) -> QueueId {
+    data.write_queues.queue_for_key(&id.element_key(CollectionPart::Owner, &[]))
 }
 
 fn is_followed(data: &Data, queue_id: QueueId) -> bool {
@@ -348,10 +348,10 @@ fn is_followed(data: &Data, queue_id: QueueId) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use aryavarth_write_path::{Locked, QueueIds};
+    use aryavarth_write_path::{LockedKeySet, QueueIds};
 
     use super::*;
-    use crate::testing::{RefusingLog, data_with_log};
+    use crate::testing::{RejectingLog, new_test_dataset};
     use crate::write_lock::WriteLock;
 
     #[test]
@@ -364,7 +364,7 @@ mod tests {
 
     #[test]
     fn elements_without_an_owner_are_removed() {
-        let (data, _) = data_with_log(RefusingLog::new);
+        let (data, _) = new_test_dataset(RejectingLog::new);
         let id = CollectionId::new(aryavarth_topology::Slot::for_key(b"key"), 1);
         let elements = data.databases.elements_keyspace();
         for part in [
@@ -402,7 +402,7 @@ mod tests {
         for (collections, records, batches) in
             [(300, 2, 3), (2, MAX_REMOVALS_PER_BATCH - 1, 2), (2, MAX_REMOVALS_PER_BATCH, 3)]
         {
-            let (data, _) = data_with_log(RefusingLog::new);
+            let (data, _) = new_test_dataset(RejectingLog::new);
             let ids: Vec<_> = (0..2 * collections).map(|it| add_hash(&data, it, records)).collect();
             (0..collections).for_each(|it| assert!(data.store.remove(it.to_be_bytes()).unwrap()));
             let mut sweep = Sweep::begin(&data);
@@ -420,7 +420,7 @@ mod tests {
 
     #[test]
     fn a_live_hash_costs_one_search_unless_it_has_deadlines() {
-        let (data, _) = data_with_log(RefusingLog::new);
+        let (data, _) = new_test_dataset(RejectingLog::new);
         let ids: Vec<_> = (0..10).map(|number| add_hash(&data, number, 3)).collect();
         data.databases
             .elements_keyspace()
@@ -443,7 +443,7 @@ mod tests {
         let id = CollectionId::new(aryavarth_topology::Slot::for_key(b"key"), 1);
         // Try an unknown module type, an unknown root format and an unknown value tag.
         for (tag, first_byte) in [(15, 200), (12, 3), (14, 0)] {
-            let (data, _) = data_with_log(RefusingLog::new);
+            let (data, _) = new_test_dataset(RejectingLog::new);
             let root = [&[first_byte][..], &id.encode_plain_root()[1..], b"state"].concat();
             let tag = aryavarth::SetOptions::new().tag(aryavarth::ValueTag::new(tag));
             data.store.set_with("key", root, tag).unwrap();
@@ -462,7 +462,7 @@ mod tests {
     /// must not mistake those elements for garbage.
     #[test]
     fn elements_remain_while_a_command_writes_the_collection() {
-        let (data, _) = data_with_log(RefusingLog::new);
+        let (data, _) = new_test_dataset(RejectingLog::new);
         let ids = [1, 2].map(|it| CollectionId::new(aryavarth_topology::Slot::for_key(b"key"), it));
         let keys = ids.map(|id| id.element_key(CollectionPart::Names, b"member"));
         let elements = data.databases.elements_keyspace();
@@ -472,10 +472,10 @@ mod tests {
             while sweep.remove_next(&data).is_some() {}
             keys.each_ref().map(|key| elements.contains(key).unwrap())
         };
-        let locked = Locked::keys([&b"key"[..]]);
-        let lock = WriteLock::acquire(&data, QueueIds::only(QueueId::FIRST), locked).unwrap();
+        let locked = LockedKeySet::from_keys([&b"key"[..]]);
+        let lock = WriteLock::acquire(&data, QueueIds::single(QueueId::FIRST), locked).unwrap();
         assert_eq!(remaining(), [true, true], "the command may use any collection");
-        lock.set_collections(QueueId::FIRST, Vec::new());
+        lock.restrict_to_collections(QueueId::FIRST, Vec::new());
         lock.add_collection(QueueId::FIRST, ids[0]);
         assert_eq!(remaining(), [true, false]);
         drop(lock);

@@ -46,7 +46,7 @@ pub(super) fn sweep_pending_entries(
     let Some(state) = lock_collection_queue(data, id) else { return Ok(None) };
     elements::remove(data, state, (id, &keys), |state| {
         // Invalidate the cached element count.
-        state.drop_summary(id);
+        state.invalidate_summary(id);
         Ok(())
     })
 }
@@ -64,18 +64,18 @@ mod tests {
 
     use super::*;
     use crate::sweep::MAX_REMOVALS_PER_BATCH;
-    use crate::testing::{RefusingLog, data_with_log};
+    use crate::testing::{RejectingLog, new_test_dataset};
 
     /// Number of single-entry pending lists in the test.
     const SHORT: u64 = 100;
 
     #[test]
     fn a_batch_removes_many_short_lists_or_a_part_of_a_long_one() {
-        let data = data_with_log(RefusingLog::new).0;
+        let data = new_test_dataset(RejectingLog::new).0;
         let id = CollectionId::new(Slot::for_key(b"s"), 1);
         let elements = data.databases.elements_keyspace();
         let add = |key: ElementKey<'_>| {
-            elements.set(id.element_key(CollectionPart::Stream, &key.suffix()), "").unwrap();
+            elements.set(id.element_key(CollectionPart::Stream, &key.key_suffix()), "").unwrap();
         };
         for generation in 0..=SHORT {
             let list = PendingList { group: b"g", generation };

@@ -1,6 +1,6 @@
 //! Parses JSON into Lua values.
 
-use crate::number::parse_prefix;
+use crate::number::parse_leading_number;
 use crate::stack::{Scalar, Stack, TableSlot};
 
 pub(super) struct Parser<'t> {
@@ -107,7 +107,7 @@ impl Parser<'_> {
             }
         }
         let is_number = matches!(rest[0], b'-' | b'+' | b'0'..=b'9' | b'i' | b'I' | b'n' | b'N');
-        match parse_prefix(rest).filter(|_| is_number) {
+        match parse_leading_number(rest).filter(|_| is_number) {
             Some((number, length)) => {
                 self.position += length;
                 Token::Number(number)

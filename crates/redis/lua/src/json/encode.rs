@@ -3,7 +3,7 @@
 use std::ops::ControlFlow;
 
 use super::{InvalidNumbers, Options};
-use crate::number::format_general;
+use crate::number::format_significant_digits;
 use crate::stack::{Scalar, Stack, StackSlot, TableSlot};
 
 pub(super) struct Writer<'w> {
@@ -15,14 +15,14 @@ pub(super) struct Writer<'w> {
 impl Writer<'_> {
     /// Encodes a value that is nested inside `depth` tables.
     pub(super) fn write(&mut self, value: StackSlot<'_>, depth: usize) {
-        self.stack.charge(self.out.len(), 0);
-        match value.scalar() {
+        self.stack.charge_output(self.out.len(), 0);
+        match value.as_scalar() {
             Some(Scalar::Nil | Scalar::Null) => self.out.extend_from_slice(b"null"),
             Some(Scalar::Boolean(true)) => self.out.extend_from_slice(b"true"),
             Some(Scalar::Boolean(false)) => self.out.extend_from_slice(b"false"),
             Some(Scalar::Number(number)) => self.write_number(number),
             Some(Scalar::Text(text)) => self.write_string(text),
-            None => match value.table() {
+            None => match value.as_table() {
                 Some(table) => self.write_table(table, depth + 1),
                 None => self.refuse(value.type_name(), "type not supported"),
             },
@@ -33,7 +33,7 @@ impl Writer<'_> {
         // Escaping can expand one byte to six, so check the memory limit first.
         let escapes = |byte: &&u8| matches!(byte, 0..=0x1f | 0x7f | b'"' | b'\\' | b'/');
         let escaped = text.iter().filter(escapes).count();
-        self.stack.charge(self.out.len(), text.len() + 5 * escaped);
+        self.stack.charge_output(self.out.len(), text.len() + 5 * escaped);
         self.out.push(b'"');
         match escaped {
             0 => self.out.extend_from_slice(text),
@@ -44,7 +44,7 @@ impl Writer<'_> {
 
     fn write_number(&mut self, number: f64) {
         let text = match self.options.invalid_numbers {
-            _ if number.is_finite() => format_general(number, self.options.precision),
+            _ if number.is_finite() => format_significant_digits(number, self.options.precision),
             InvalidNumbers::Refuse => self.refuse("number", "must not be NaN or Inf"),
             InvalidNumbers::Write if number.is_nan() => "nan".to_owned(),
             InvalidNumbers::Write => number.to_string(),
@@ -59,7 +59,7 @@ impl Writer<'_> {
         let mut count = 0.0_f64;
         let mut largest = Some(0.0_f64);
         table.for_each(|key, _| {
-            self.stack.charge(self.out.len(), 0);
+            self.stack.charge_output(self.out.len(), 0);
             count += 1.0;
             largest = largest.zip(key.as_array_index()).map(|(largest, key)| largest.max(key));
             if largest.is_some() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
@@ -99,10 +99,10 @@ impl Writer<'_> {
     }
 
     fn write_key(&mut self, key: StackSlot<'_>) {
-        match key.scalar() {
+        match key.as_scalar() {
             Some(Scalar::Text(text)) => self.write_string(text),
             Some(Scalar::Number(number)) => {
-                let number = format_general(number, self.options.precision);
+                let number = format_significant_digits(number, self.options.precision);
                 self.out.extend_from_slice(format!("\"{number}\"").as_bytes());
             }
             _ => self.refuse(key.type_name(), "table key must be a number or string"),

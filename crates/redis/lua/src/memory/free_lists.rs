@@ -41,7 +41,7 @@ impl FreeLists {
     }
 
     #[inline]
-    pub fn take(&self, size: usize) -> Option<NonNull<u8>> {
+    pub fn take_block(&self, size: usize) -> Option<NonNull<u8>> {
         let first = self.first.get(size)?;
         let block = first.get()?;
         // SAFETY: `free` wrote a link to the start of every block on the list.
@@ -84,7 +84,7 @@ impl FreeLists {
     fn evict(&self) {
         let size = self.evicted.get() % LONGEST + 1;
         self.evicted.set(size);
-        if let Some(block) = self.take(size) {
+        if let Some(block) = self.take_block(size) {
             // SAFETY: every cached block was passed to `free`, which has the same requirements as
             // `release`.
             unsafe { release(block, size) }
@@ -93,7 +93,7 @@ impl FreeLists {
 
     pub fn clear(&self) {
         for size in 0..=LONGEST {
-            while let Some(block) = self.take(size) {
+            while let Some(block) = self.take_block(size) {
                 // SAFETY: every cached block was passed to `free`, which has the same requirements
                 // as `release`.
                 unsafe { release(block, size) }
@@ -137,9 +137,9 @@ mod tests {
         for size in [1, LONGEST + 1, 300] {
             free_new_blocks(&lists, size, 5);
         }
-        assert_eq!((lists.room.get(), lists.take(299)), (100, None));
+        assert_eq!((lists.room.get(), lists.take_block(299)), (100, None));
         lists.clear();
-        assert_eq!((lists.room.get(), lists.take(300)), (1000, None));
+        assert_eq!((lists.room.get(), lists.take_block(300)), (1000, None));
     }
 
     #[test]
@@ -147,6 +147,6 @@ mod tests {
         let lists = FreeLists::new(400);
         free_new_blocks(&lists, 40, 10);
         free_new_blocks(&lists, 64, 11 * LONGEST);
-        assert_eq!(lists.take(40), None);
+        assert_eq!(lists.take_block(40), None);
     }
 }

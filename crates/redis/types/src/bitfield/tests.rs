@@ -13,7 +13,7 @@ fn steps(text: &str) -> Result<Vec<BitfieldOperation>, BitfieldError> {
 
 #[track_caller]
 fn run(value: &mut Vec<u8>, text: &str) -> Vec<Option<i64>> {
-    apply(value, &steps(text).expect("the text is right")).replies
+    apply_operations(value, &steps(text).expect("the text is right")).replies
 }
 
 #[test]
@@ -80,7 +80,8 @@ fn overflows_of_unsigned_integers() {
 
 #[test]
 fn only_modifications_are_reported_as_changes() {
-    let change = |value: &mut Vec<u8>, text| apply(value, &steps(text).expect("right")).change;
+    let change =
+        |value: &mut Vec<u8>, text| apply_operations(value, &steps(text).expect("right")).change;
     let mut value = Vec::new();
     assert_eq!(change(&mut value, "GET u8 100"), BitfieldChange::None);
     assert!(value.is_empty());
@@ -88,7 +89,10 @@ fn only_modifications_are_reported_as_changes() {
     assert_eq!(value, [0, 0, 0]);
     assert_eq!(change(&mut value, "OVERFLOW FAIL SET u8 9 300 SET u8 0 0"), BitfieldChange::None);
     assert_eq!(change(&mut value, "INCRBY u8 16 1"), BitfieldChange::Changed);
-    assert_eq!(read(&value, &steps("GET i8 16 GET i8 17").expect("right")), [Some(1), Some(2)]);
+    assert_eq!(
+        run_read_operations(&value, &steps("GET i8 16 GET i8 17").expect("right")),
+        [Some(1), Some(2)]
+    );
 }
 
 #[test]
@@ -133,24 +137,24 @@ proptest! {
         let name = if width == 64 { "i64".to_owned() } else { format!("u{width}") };
         let kind = BitfieldType::parse(name.as_bytes()).expect("it is one");
         let computed = (0..u64::from(width)).fold(0u64, |sum, bit| {
-            sum << 1 | bits::get(&before, offset + bit).to_i64() as u64
+            sum << 1 | bits::get_bit(&before, offset + bit).to_i64() as u64
         });
         prop_assert_eq!(kind.load(&before, offset), computed.cast_signed());
 
         let step = BitfieldOperation { action: BitfieldAction::Set(number, Overflow::Wrap), kind, offset };
         let mut value = before.clone();
-        apply(&mut value, &[step]);
+        apply_operations(&mut value, &[step]);
         let needed = step.byte_range();
         let known = needed.start.min(before.len())..needed.end.min(before.len());
         let mut part = before[known].to_vec();
-        apply(&mut part, &[step.relative_to_first_byte()]);
+        apply_operations(&mut part, &[step.relative_to_first_byte()]);
         prop_assert_eq!(&value[needed], &part[..]);
 
         let mut expected = before;
         for bit in 0..u64::from(width) {
             let state = number >> (u64::from(width) - 1 - bit) & 1;
             let state = if state == 1 { Bit::Set } else { Bit::Clear };
-            bits::set(&mut expected, offset + bit, state);
+            bits::set_bit(&mut expected, offset + bit, state);
         }
         prop_assert_eq!(value, expected);
     }

@@ -71,13 +71,13 @@ pub fn covering_byte_range(bits: &Range<u64>) -> Range<usize> {
 }
 
 /// Returns the number of set bits in `span`.
-pub fn count(value: &[u8], span: Span) -> u64 {
-    count_in_part(value, 0, &span.bitcount_range(value.len()))
+pub fn count_set_bits(value: &[u8], span: Span) -> u64 {
+    count_set_bits_in_chunk(value, 0, &span.bitcount_range(value.len()))
 }
 
 /// Counts the set bits of `part` that fall within `bits`. The part starts at byte offset `at` of
 /// the value, and `bits` is relative to the whole value.
-pub fn count_in_part(part: &[u8], at: usize, bits: &Range<u64>) -> u64 {
+pub fn count_set_bits_in_chunk(part: &[u8], at: usize, bits: &Range<u64>) -> u64 {
     let Some(Range { start, end }) = bits_of_part(part, at, bits) else { return 0 };
     let first = (start / 8) as usize;
     let last = ((end - 1) / 8) as usize;
@@ -111,13 +111,13 @@ fn ones(count: u32) -> u64 {
 ///
 /// If the span is open-ended, a search for a clear bit can also match just past the end of the
 /// value. A missing key has a clear bit at offset 0, whereas an empty value has none.
-pub fn position(value: Option<&[u8]>, sought: Bit, span: Span) -> Option<u64> {
+pub fn find_first_bit(value: Option<&[u8]>, sought: Bit, span: Span) -> Option<u64> {
     let Some(value) = value else { return (sought == Bit::Clear).then_some(0) };
     let mut search = BitSearch::new(value.len(), sought, span);
-    search.find_in(value, 0).or_else(|| search.result_after_last_part())
+    search.search_chunk(value, 0).or_else(|| search.result_if_not_found())
 }
 
-/// An incremental search for the [`position`] of a bit in a value that is stored in parts. The
+/// An incremental search for the [`find_first_bit`] of a bit in a value that is stored in parts. The
 /// parts are supplied in order.
 #[derive(Clone, Debug)]
 pub struct BitSearch {
@@ -143,7 +143,7 @@ impl BitSearch {
 
     /// Searches the next part, which starts at byte offset `at`. Any gap since the previous part
     /// counts as clear bits.
-    pub fn find_in(&mut self, part: &[u8], at: usize) -> Option<u64> {
+    pub fn search_chunk(&mut self, part: &[u8], at: usize) -> Option<u64> {
         let first = at as u64 * 8;
         if self.sought == Bit::Clear && self.rest.start < first.min(self.rest.end) {
             return Some(self.rest.start);
@@ -155,9 +155,9 @@ impl BitSearch {
         found.map(|found| first + found)
     }
 
-    /// Returns the final result once [`find_in`](BitSearch::find_in) has found no match in any
+    /// Returns the final result once [`search_chunk`](BitSearch::search_chunk) has found no match in any
     /// part.
-    pub fn result_after_last_part(&self) -> Option<u64> {
+    pub fn result_if_not_found(&self) -> Option<u64> {
         match self.sought {
             Bit::Clear if !self.rest.is_empty() => Some(self.rest.start),
             _ => self.otherwise,

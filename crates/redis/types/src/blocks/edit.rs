@@ -57,7 +57,7 @@ impl BlockEdit {
         let found = old.search(item.suffix);
         let place = found.map_or_else(|at| at..at, |at| at..at + 1);
         item.arrival = found.map_or(item.arrival, |at| old.get(at).arrival);
-        let capacity = block_capacity_for(key, item.value).max(old.length());
+        let capacity = block_capacity_for(key, item.value).max(old.encoded_length());
         if old.splice(place.clone(), Some(&item), &mut self.bytes).is_some()
             && self.bytes.len() <= capacity
         {
@@ -67,16 +67,16 @@ impl BlockEdit {
         let mut suffixes = Vec::new();
         let mut items = decode(&[old], &mut suffixes)?;
         items.splice(place, [item]);
-        if format::write(&items, capacity, &mut self.bytes) == items.len() {
+        if format::encode_block(&items, capacity, &mut self.bytes) == items.len() {
             self.records.push(key, block(&self.bytes));
             return Some(());
         }
         let cut = match found {
-            Err(at) if !is_hashed(key) && (at == 0 || at == old.count()) => at.max(1),
+            Err(at) if !is_hashed(key) && (at == 0 || at == old.element_count()) => at.max(1),
             _ => items.len() / 2,
         };
         let (left, right) = items.split_at(cut);
-        if cut < old.count() || found != Err(cut) {
+        if cut < old.element_count() || found != Err(cut) {
             self.write(key, left, capacity);
         }
         self.write(&separator_key(key, left[cut - 1].suffix, right[0].suffix), right, capacity);
@@ -86,22 +86,22 @@ impl BlockEdit {
     /// Removes an element from the block, if present.
     pub fn remove(&mut self, (key, old): Keyed<'_>, removed: &[u8]) -> Option<FillLevel> {
         let Ok(at) = old.search(removed) else { return Some(FillLevel::Enough) };
-        if old.count() == 1 {
+        if old.element_count() == 1 {
             self.records.remove(key);
             return Some(FillLevel::Enough);
         }
         old.splice(at..at + 1, None, &mut self.bytes)?;
         self.records.push(key, block(&self.bytes));
         let low = block_capacity_for(key, old.get(at).value) / 4;
-        let has_fallen = self.bytes.len() < low && old.length() >= low;
+        let has_fallen = self.bytes.len() < low && old.encoded_length() >= low;
         Some(if has_fallen { FillLevel::Low } else { FillLevel::Enough })
     }
 
     /// Splits the block to make room for a standalone element with the suffix `single`. That
     /// element is removed from the block, and all later elements move to a new block.
-    pub fn split_around(&mut self, (key, old): Keyed<'_>, single: &[u8]) -> Option<()> {
+    pub fn split_at_suffix(&mut self, (key, old): Keyed<'_>, single: &[u8]) -> Option<()> {
         let place = old.search(single).map_or_else(|at| at..at, |at| at..at + 1);
-        if place.start == old.count() {
+        if place.start == old.element_count() {
             return Some(());
         }
         let mut suffixes = Vec::new();
@@ -119,10 +119,10 @@ impl BlockEdit {
     /// Merges two adjacent blocks if the result still has room to grow.
     pub fn merge(&mut self, (key, left): Keyed<'_>, (next, right): Keyed<'_>) -> Option<()> {
         let capacity = block_capacity_for(key, left.get(0).value) * 3 / 4;
-        if left.length() + right.length() <= capacity {
+        if left.encoded_length() + right.encoded_length() <= capacity {
             let mut suffixes = Vec::new();
             let items = decode(&[left, right], &mut suffixes)?;
-            if format::write(&items, capacity, &mut self.bytes) == items.len() {
+            if format::encode_block(&items, capacity, &mut self.bytes) == items.len() {
                 self.records.push(key, block(&self.bytes));
                 self.records.remove(next);
             }
@@ -131,7 +131,7 @@ impl BlockEdit {
     }
 
     fn write(&mut self, key: &[u8], items: &[BlockItem<'_>], capacity: usize) {
-        pack::write(key, items, (capacity, &mut self.bytes), &mut |key, it| {
+        pack::write_blocks(key, items, (capacity, &mut self.bytes), &mut |key, it| {
             _ = self.records.push(key, it)
         });
     }
@@ -140,7 +140,7 @@ impl BlockEdit {
 /// Decodes all elements of the given blocks. Returns `None` if an element is too long to be
 /// re-encoded.
 fn decode<'i>(blocks: &[Block<'i>], suffixes: &'i mut Vec<u8>) -> Option<Vec<BlockItem<'i>>> {
-    let mut found = Vec::with_capacity(blocks.iter().map(Block::count).sum::<usize>() + 1);
+    let mut found = Vec::with_capacity(blocks.iter().map(Block::element_count).sum::<usize>() + 1);
     suffixes.reserve(super::MAX_BLOCK_LENGTH);
     for block in blocks {
         for element in block.all_elements() {

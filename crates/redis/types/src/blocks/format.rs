@@ -107,13 +107,13 @@ impl<'b> Block<'b> {
 
     /// Returns the number of elements in the block.
     #[inline]
-    pub fn count(&self) -> usize {
+    pub fn element_count(&self) -> usize {
         self.lengths.len()
     }
 
     /// Returns the encoded length of the block in bytes.
-    pub fn length(&self) -> usize {
-        HEADER + self.shape.prefix.len() + 2 * self.count() + self.elements.len()
+    pub fn encoded_length(&self) -> usize {
+        HEADER + self.shape.prefix.len() + 2 * self.element_count() + self.elements.len()
     }
 
     #[inline]
@@ -151,7 +151,7 @@ impl<'b> Block<'b> {
 
     /// Iterates over the elements in an index range, which must be in bounds.
     #[inline]
-    pub fn slice(&self, numbers: Range<usize>) -> impl Iterator<Item = StoredBlockItem<'b>> {
+    pub fn iter_range(&self, numbers: Range<usize>) -> impl Iterator<Item = StoredBlockItem<'b>> {
         let mut rest = &self.elements[self.offset(numbers.start)..];
         self.lengths[numbers].iter().map(move |lengths| self.take(&mut rest, *lengths))
     }
@@ -166,12 +166,12 @@ impl<'b> Block<'b> {
     /// Returns the prefix shared by all key suffixes, the number of trailing zeros they share, and
     /// the byte width of the insertion order field.
     #[inline]
-    pub fn shared_encoding(&self) -> (&'b [u8], usize, usize) {
+    pub fn encoding_parameters(&self) -> (&'b [u8], usize, usize) {
         (self.shape.prefix, self.shape.zeros, self.shape.width)
     }
 
     pub fn all_elements(&self) -> impl Iterator<Item = StoredBlockItem<'b>> {
-        self.slice(0..self.count())
+        self.iter_range(0..self.element_count())
     }
 
     /// Reconstructs the full key suffix of an element of this block and appends it to `into`.
@@ -193,11 +193,11 @@ impl<'b> Block<'b> {
         let Shape { prefix, zeros, width } = self.shape;
         let (shared, wanted) = suffix.split_at(common_prefix_length(prefix, suffix));
         if let Some(byte) = prefix.get(shared.len()) {
-            return Err(if wanted.first() < Some(byte) { 0 } else { self.count() });
+            return Err(if wanted.first() < Some(byte) { 0 } else { self.element_count() });
         }
         // `start` is the byte offset of the element at index `low`.
         let mut low = 0_usize;
-        let mut high = self.count();
+        let mut high = self.element_count();
         let mut start = 0;
         while low < high {
             // Scan short ranges linearly, because a few comparisons are cheaper than summing the
@@ -229,7 +229,7 @@ impl<'b> Block<'b> {
         into: &mut Vec<u8>,
     ) -> Option<()> {
         let shape = self.shape;
-        let count = self.count() - numbers.len() + usize::from(item.is_some());
+        let count = self.element_count() - numbers.len() + usize::from(item.is_some());
         if let Some(item) = item {
             let zeros =
                 item.suffix.get(shape.prefix.len()..)?.iter().rev().take_while(|byte| **byte == 0);
@@ -271,7 +271,7 @@ pub(super) fn common_prefix_length(one: &[u8], other: &[u8]) -> usize {
 
 /// Encodes a block with as many of the sorted `items` as fit in `capacity` bytes, but at least one.
 /// Returns the number of items written.
-pub(super) fn write(items: &[BlockItem<'_>], capacity: usize, into: &mut Vec<u8>) -> usize {
+pub(super) fn encode_block(items: &[BlockItem<'_>], capacity: usize, into: &mut Vec<u8>) -> usize {
     let Some(first) = items.first() else { return 0 };
     let mut shape = Shape { prefix: first.suffix, zeros: 0, width: 0 };
     let mut count = 0;

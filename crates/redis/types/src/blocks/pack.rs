@@ -2,12 +2,12 @@
 
 use std::ops::Range;
 
-use aryavarth::Effect;
+use aryavarth::WriteEffect;
 
 use super::format::{self, BlockItem, InsertionOrder, common_prefix_length};
 use super::{
-    MAX_BLOCK_LENGTH, belongs_in_block, block, block_capacity_for, is_in, part_uses_blocks,
-    standalone_effect,
+    MAX_BLOCK_LENGTH, belongs_in_block, block, block_capacity_for, is_in, standalone_element_write,
+    supports_block_packing,
 };
 use crate::elements::{
     CollectionId, CollectionPart, CompactState, ElementList, part_prefix, suffix,
@@ -17,7 +17,7 @@ use crate::elements::{
 const COLLECTED: usize = 64 * MAX_BLOCK_LENGTH;
 
 /// A callback that receives the key and the write operation for each record.
-pub type Emit<'e> = dyn FnMut(&[u8], Effect<'_>) + 'e;
+pub type RecordCallback<'e> = dyn FnMut(&[u8], WriteEffect<'_>) + 'e;
 
 /// Returns the shortest separator key for a block that starts with the suffix `next` and follows
 /// the suffix `before`. `key` identifies the collection part.
@@ -27,7 +27,7 @@ pub(super) fn separator_key(key: &[u8], before: &[u8], next: &[u8]) -> Vec<u8> {
 
 /// Packs elements that are supplied in key order into blocks.
 #[derive(Default)]
-pub struct SortedPacker {
+pub struct SortedBlockPacker {
     /// The key of the most recently added element.
     last: Vec<u8>,
     /// The key of the block that will hold the first buffered element.
@@ -38,16 +38,16 @@ pub struct SortedPacker {
     collected: Vec<(Range<usize>, Range<usize>, InsertionOrder)>,
 }
 
-impl SortedPacker {
+impl SortedBlockPacker {
     pub fn add(
         &mut self,
         key: Vec<u8>,
         value: &[u8],
         arrival: InsertionOrder,
-        emit: &mut Emit<'_>,
+        emit: &mut RecordCallback<'_>,
     ) {
         if !belongs_in_block(&key, value) {
-            emit(&key, standalone_effect(&key, Some(value)));
+            emit(&key, standalone_element_write(&key, Some(value)));
             return self.pass(key, emit);
         }
         let is_first = part_prefix(&self.last) != part_prefix(&key);
@@ -67,13 +67,13 @@ impl SortedPacker {
     }
 
     /// Ends the current block at a standalone element, because no block may span one.
-    fn pass(&mut self, key: Vec<u8>, emit: &mut Emit<'_>) {
+    fn pass(&mut self, key: Vec<u8>, emit: &mut RecordCallback<'_>) {
         self.flush(emit);
         self.last = key;
     }
 
     /// Emits the buffered elements as blocks. Must be called after the last element has been added.
-    pub fn flush(&mut self, emit: &mut Emit<'_>) {
+    pub fn flush(&mut self, emit: &mut RecordCallback<'_>) {
         let all = &self.bytes;
         let items = self.collected.drain(..).map(|(suffix, value, arrival)| BlockItem {
             suffix: &all[suffix],
@@ -86,21 +86,21 @@ impl SortedPacker {
         let quarters = if is_in(&self.key, &[CollectionPart::Items]) { 4 } else { 3 };
         let capacity =
             items.first().map_or(0, |it| block_capacity_for(&self.key, it.value) * quarters / 4);
-        write(&self.key, &items, (capacity, &mut Vec::new()), emit);
+        write_blocks(&self.key, &items, (capacity, &mut Vec::new()), emit);
         self.bytes.clear();
     }
 }
 
 /// Emits as many blocks as the sorted items need, storing the first under `key`.
-pub(super) fn write(
+pub(super) fn write_blocks(
     key: &[u8],
     mut items: &[BlockItem<'_>],
     (capacity, buffer): (usize, &mut Vec<u8>),
-    emit: &mut Emit<'_>,
+    emit: &mut RecordCallback<'_>,
 ) {
     let mut later = None;
     while !items.is_empty() {
-        let count = format::write(items, capacity, buffer);
+        let count = format::encode_block(items, capacity, buffer);
         emit(later.as_deref().unwrap_or(key), block(buffer));
         later =
             items.get(count).map(|next| separator_key(key, items[count - 1].suffix, next.suffix));
@@ -122,24 +122,30 @@ impl BlockPacker {
     }
 
     /// Adds an element. It is buffered if it belongs in a block, and emitted immediately otherwise.
-    pub fn add(&mut self, part: CollectionPart, suffix: &[u8], value: &[u8], emit: &mut Emit<'_>) {
+    pub fn add(
+        &mut self,
+        part: CollectionPart,
+        suffix: &[u8],
+        value: &[u8],
+        emit: &mut RecordCallback<'_>,
+    ) {
         let key = self.id.element_key(part, suffix);
         if belongs_in_block(&key, value) {
             return self.short.push(part, suffix, value);
         }
-        if part_uses_blocks(&key) {
+        if supports_block_packing(&key) {
             self.singles.push(part, suffix, &[]);
         }
-        emit(&key, standalone_effect(&key, Some(value)));
+        emit(&key, standalone_element_write(&key, Some(value)));
     }
 
     /// Sorts the buffered elements and emits them as blocks.
-    pub fn finish(mut self, compact: Option<CompactState>, emit: &mut Emit<'_>) {
+    pub fn finish(mut self, compact: Option<CompactState>, emit: &mut RecordCallback<'_>) {
         self.short.sort();
         self.singles.sort();
         let has_arrivals = compact.is_some_and(|it| it.last != InsertionOrder::NONE);
         let mut singles = self.singles.iter().map(|(place, _)| place).peekable();
-        let mut sorted = SortedPacker::default();
+        let mut sorted = SortedBlockPacker::default();
         for (part, BlockItem { suffix, value, arrival }) in self.short.items() {
             while let Some((part, suffix)) = singles.next_if(|single| *single < (part, suffix)) {
                 sorted.pass(self.id.element_key(part, suffix), emit);

@@ -8,15 +8,17 @@ use proptest::prelude::*;
 
 use super::pack::BlockPacker;
 use super::*;
-use crate::elements::{CollectionId, INITIAL_LIST_POSITION, LIST_POSITION_GAP, position_suffix};
+use crate::elements::{
+    CollectionId, INITIAL_LIST_POSITION, LIST_POSITION_GAP, encode_position_suffix,
+};
 
 type Records = BTreeMap<Vec<u8>, (ValueTag, Vec<u8>)>;
 
 fn pack(elements: impl Iterator<Item = (Vec<u8>, Vec<u8>)>) -> Records {
     let mut packer = BlockPacker::new(CollectionId::new(Slot::for_key(b"key"), 1));
     let mut records = Records::new();
-    let mut emit = |key: &[u8], effect: Effect<'_>| {
-        let Effect::Set { value, tag, .. } = effect else { panic!("nothing is removed") };
+    let mut emit = |key: &[u8], effect: WriteEffect<'_>| {
+        let WriteEffect::Set { value, tag, .. } = effect else { panic!("nothing is removed") };
         assert_eq!(records.insert(key.to_vec(), (tag, value.to_vec())), None);
     };
     elements
@@ -27,7 +29,10 @@ fn pack(elements: impl Iterator<Item = (Vec<u8>, Vec<u8>)>) -> Records {
 
 fn items(count: u64) -> Records {
     pack((0..count).map(|at| {
-        (position_suffix(INITIAL_LIST_POSITION + at * LIST_POSITION_GAP).to_vec(), b"42".to_vec())
+        (
+            encode_position_suffix(INITIAL_LIST_POSITION + at * LIST_POSITION_GAP).to_vec(),
+            b"42".to_vec(),
+        )
     }))
 }
 
@@ -69,7 +74,7 @@ proptest! {
             let mut edit = BlockEdit::default();
             edit.set((&key, block), BlockItem { suffix: &suffix, value: &[0; 200], arrival: InsertionOrder(1) });
             edit.remove((&key, block), &suffix);
-            edit.split_around((&key, block), &suffix);
+            edit.split_at_suffix((&key, block), &suffix);
             edit.merge((&key, block), (&key, block));
         }
     }

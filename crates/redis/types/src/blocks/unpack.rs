@@ -38,7 +38,7 @@ pub fn containing_record_key(
     if suffix(key).is_empty() {
         return Ok(key.to_vec());
     }
-    snapshot.in_order(elements, |view| match view.floor(key)? {
+    snapshot.in_order(elements, |view| match view.floor_record(key)? {
         Some((record, _)) if record.is_block_with_prefix(part_prefix(key)) => {
             view.with_key(&record, <[u8]>::to_vec)
         }
@@ -48,7 +48,7 @@ pub fn containing_record_key(
 
 /// Iterates over the elements in a key range, yielding `Ok(None)` for a malformed block. Iteration
 /// continues after an error.
-pub fn elements_in(
+pub fn elements_in_range(
     snapshot: &Snapshot,
     elements: &Keyspace,
     range: Range<Vec<u8>>,

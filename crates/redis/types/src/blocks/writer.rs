@@ -5,14 +5,14 @@
 //! how they are batched, so that the layout is the same whichever program wrote it.
 //!
 //! The elements are written first. The caller then writes the root and the
-//! [owner](CollectionId::owner_record) in one batch, which makes the collection visible atomically.
+//! [owner](CollectionId::encode_owner_record) in one batch, which makes the collection visible atomically.
 //! If that never happens, the server removes the elements like those of a deleted collection.
 
-use aryavarth::Effect;
+use aryavarth::WriteEffect;
 
-use super::pack::{BlockPacker, Emit};
+use super::pack::{BlockPacker, RecordCallback};
 use crate::elements::{CollectionId, ElementSink, ElementSplitStatus};
-use crate::types::ScatterOutcome;
+use crate::types::ValueSplitOutcome;
 
 /// The destination of the records of a new collection. It is not called again after an error.
 pub trait RecordSink {
@@ -24,7 +24,7 @@ pub trait RecordSink {
     }
 
     /// Writes one record to the keyspace of elements.
-    fn write(&mut self, key: &[u8], effect: Effect<'_>) -> Result<(), Self::Error>;
+    fn write(&mut self, key: &[u8], effect: WriteEffect<'_>) -> Result<(), Self::Error>;
 }
 
 /// Packs the elements that `scatter` produces into records of the collection `id`, and passes them
@@ -35,20 +35,20 @@ pub trait RecordSink {
 /// Returns the first error from `sink`, in which case the collection is incomplete.
 pub fn write_collection<S: RecordSink>(
     id: CollectionId,
-    scatter: &mut dyn FnMut(&mut ElementSink<'_>) -> ScatterOutcome,
+    scatter: &mut dyn FnMut(&mut ElementSink<'_>) -> ValueSplitOutcome,
     sink: &mut S,
 ) -> Result<Option<Vec<u8>>, S::Error> {
     let mut packer = BlockPacker::new(id);
     let mut outcome = Ok(());
     let division = scatter(&mut |part, suffix, value| {
         if outcome.is_ok() {
-            outcome = sink
-                .admit(suffix, value)
-                .and_then(|()| emit_into(sink, |emit| packer.add(part, suffix, value, emit)));
+            outcome = sink.admit(suffix, value).and_then(|()| {
+                write_records_to_sink(sink, |emit| packer.add(part, suffix, value, emit))
+            });
         }
     });
     outcome?;
-    emit_into(sink, |emit| packer.finish(division.compact, emit))?;
+    write_records_to_sink(sink, |emit| packer.finish(division.compact, emit))?;
     Ok((division.scattered == ElementSplitStatus::Yes).then(|| division.encode_root(id)))
 }
 
@@ -56,9 +56,9 @@ pub fn write_collection<S: RecordSink>(
 ///
 /// # Errors
 /// Returns the first error of `sink`, and discards the records that follow it.
-pub fn emit_into<S: RecordSink>(
+pub fn write_records_to_sink<S: RecordSink>(
     sink: &mut S,
-    produce: impl FnOnce(&mut Emit<'_>),
+    produce: impl FnOnce(&mut RecordCallback<'_>),
 ) -> Result<(), S::Error> {
     let mut outcome = Ok(());
     produce(&mut |key, effect| {

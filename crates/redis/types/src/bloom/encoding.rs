@@ -104,7 +104,7 @@ impl DataType for Bloom {
             let bits_per_item = from.read_double()?;
             let bits = from.read_unsigned()?;
             let power_of_two = from.read_unsigned()?;
-            let length = from.read_into_body()?;
+            let length = from.read_string_into_body()?;
             let items = from.read_unsigned()?;
             let layer = Layer { start: 0, length, items, capacity, error_rate, bits_per_item };
             if (hashes, bits, power_of_two) != (layer.hashes().into(), layer.bits(), 0) {

@@ -10,7 +10,7 @@ use super::ChangedChunk;
 
 /// The range of positions used in fragment keys. It is above all chunk offsets, so the two cannot
 /// be confused.
-pub const POSITIONS: Range<usize> = 1 << 31..(1 << 31) + LONGEST_STRING.div_ceil(INITIAL);
+pub const FRAGMENT_POSITIONS: Range<usize> = 1 << 31..(1 << 31) + LONGEST_STRING.div_ceil(INITIAL);
 pub(super) const LENGTHS: RangeInclusive<usize> = 1..=800;
 /// Maximum length of each fragment, in bytes, when a whole string is split into fragments from
 /// scratch.
@@ -46,7 +46,7 @@ pub fn changed_fragments<'n>(
     }
     let start = |number: usize| (number - numbers.start) * rest.len() / numbers.len();
     let changed = numbers.clone().map(|number| ChangedChunk {
-        position: POSITIONS.start + number,
+        position: FRAGMENT_POSITIONS.start + number,
         bytes: &rest[start(number)..start(number + 1)],
         is_stored: number < stored.len(),
     });

@@ -151,7 +151,7 @@ impl PartiallyLoadedString {
 
     /// Returns the total length in bytes of all [changed](PartiallyLoadedString::changed_chunks)
     /// chunks.
-    pub fn changed_bytes(&self) -> usize {
+    pub fn changed_byte_count(&self) -> usize {
         self.changed_bytes
     }
 

@@ -28,7 +28,7 @@ fn save<'a>(changed: impl IntoIterator<Item = ChangedChunk<'a>>, stored: &mut St
 }
 
 fn join_all(stored: &Stored) -> Option<Vec<u8>> {
-    join(&mut stored.iter().map(|(position, chunk)| element(*position, chunk)))
+    join_chunks(&mut stored.iter().map(|(position, chunk)| element(*position, chunk)))
 }
 
 fn load(chunks: &mut PartiallyLoadedString, stored: &Stored, bytes: &Range<usize>) {
@@ -48,7 +48,10 @@ fn a_change_writes_one_unit_after_its_extent_was_split() {
         let mut chunks = PartiallyLoadedString::new_unloaded(length);
         load(&mut chunks, &stored, &(at..at + 1));
         chunks.write(at, b"x");
-        assert_eq!((chunks.changed_chunks().count(), chunks.changed_bytes()), (records, bytes));
+        assert_eq!(
+            (chunks.changed_chunks().count(), chunks.changed_byte_count()),
+            (records, bytes)
+        );
         save(chunks.changed_chunks(), &mut stored);
         length = chunks.length();
     }
@@ -74,11 +77,11 @@ fn malformed_chunks_are_refused() {
         vec![element(0, &[1; EXTENT + 1])],
         vec![element(UNIT, &[1; EXTENT])],
         vec![element(0, &[1; UNIT + 1]), element(UNIT, b"x")],
-        vec![element(fragments::POSITIONS.start, &[1; PAGE])],
-        vec![element(fragments::POSITIONS.end, b"x")],
+        vec![element(fragments::FRAGMENT_POSITIONS.start, &[1; PAGE])],
+        vec![element(fragments::FRAGMENT_POSITIONS.end, b"x")],
         vec![],
     ] {
-        assert_eq!(join(&mut chunks.into_iter()), None);
+        assert_eq!(join_chunks(&mut chunks.into_iter()), None);
     }
 }
 

@@ -4,7 +4,7 @@ use std::io;
 use std::ops::Range;
 
 use super::{DumpReader, DumpedValue, PIECE, malformed};
-use crate::elements::{CollectionId, CollectionPart, position_suffix};
+use crate::elements::{CollectionId, CollectionPart, encode_position_suffix};
 use crate::module::{CHUNK, ModuleValue, ModuleValueHeader, copy_chunk};
 use crate::rdb::Object;
 
@@ -34,17 +34,17 @@ impl<'r> ChunkedModuleValue<'r> {
     pub(super) fn into_value(self) -> io::Result<DumpedValue<'r>> {
         let is_short = self.header().body_length <= PIECE;
         Ok(if is_short {
-            DumpedValue::Whole(self.read_whole()?)
+            DumpedValue::Whole(self.read_object()?)
         } else {
             DumpedValue::Chunked(self)
         })
     }
 
-    pub(super) fn read_whole(&self) -> io::Result<Object> {
-        ModuleValue::unpack(&self.pack()?).map(Object::Module).ok_or_else(malformed)
+    pub(super) fn read_object(&self) -> io::Result<Object> {
+        ModuleValue::unpack(&self.read_packed_value()?).map(Object::Module).ok_or_else(malformed)
     }
 
-    pub(super) fn pack(&self) -> io::Result<Vec<u8>> {
+    pub(super) fn read_packed_value(&self) -> io::Result<Vec<u8>> {
         self.header().pack(|body| self.fill(0, body))
     }
 
@@ -63,10 +63,13 @@ impl<'r> ChunkedModuleValue<'r> {
 
     /// Copies the stored chunks into `part`, which begins at byte `at` of the body.
     fn fill(&self, at: usize, part: &mut [u8]) -> io::Result<()> {
-        let key =
-            |at: usize| self.id.element_key(CollectionPart::Body, &position_suffix(at as u64));
+        let key = |at: usize| {
+            self.id.element_key(CollectionPart::Body, &encode_position_suffix(at as u64))
+        };
         let end = (at + part.len()).next_multiple_of(CHUNK);
         let mut chunks = self.reader.elements(key(at - at % CHUNK)..key(end));
-        chunks.try_for_each(|chunk| copy_chunk(chunk?.borrowed(), at, part).ok_or_else(malformed))
+        chunks.try_for_each(|chunk| {
+            copy_chunk(chunk?.as_element_ref(), at, part).ok_or_else(malformed)
+        })
     }
 }

@@ -35,12 +35,12 @@ impl DumpedKey<'_> {
     fn add_chunks(&self, chunked: &ChunkedModuleValue<'_>, add: &mut Add<'_>) -> io::Result<()> {
         let header = chunked.header();
         let Some(loader) = header.module_type.functions().loader else {
-            return add(self.restore(&chunked.read_whole()?, None));
+            return add(self.restore(&chunked.read_object()?, None));
         };
         add(self.begin("DEL"))?;
         add((loader.create)(&self.name, header.state))?;
         let zeros = vec![0; PIECE];
-        for field in rdb::module::fields(header) {
+        for field in rdb::module::rdb_fields(header) {
             let ModuleField::Body(range) = field else { continue };
             chunked.for_each_piece(range, |at, piece| match zeros.starts_with(piece) {
                 true => Ok(()),

@@ -12,7 +12,7 @@ use crate::elements::{
     CollectionId, CollectionPart, CompactState, Element, PrimaryPartRange, root,
 };
 use crate::rdb::{self, Object};
-use crate::stream::{Block, ElementKey, SentMessage, Stream, StreamId, decode_block_piece};
+use crate::stream::{Block, ElementKey, Stream, StreamId, TrackedMessage, decode_block_piece};
 use crate::types::{self, Collection, RedisConvertible, ValueType};
 use crate::validity;
 
@@ -39,7 +39,7 @@ impl<'r> LargeValueReader<'r> {
                 reader,
                 value_type,
                 id,
-                parts: types::main_parts(value_type)?,
+                parts: types::primary_part_range(value_type)?,
                 compact: root::compact_state_from_root(root),
             })
         };
@@ -118,7 +118,7 @@ impl<'r> LargeValueReader<'r> {
         let before = self.reader.elements(all.start..blocks.start);
         let elements = before.chain(self.reader.elements(blocks.end..all.end));
         let state = self.object(elements.collect::<io::Result<_>>()?).ok_or_else(malformed)?;
-        validity::check(&state).map_err(invalid)?;
+        validity::validate_object(&state).map_err(invalid)?;
         match self.reader.without_expired(state) {
             Some(Object::Stream(state)) => Ok(Some(state)),
             _ => Err(malformed()),
@@ -126,19 +126,20 @@ impl<'r> LargeValueReader<'r> {
     }
 
     /// Returns whether the stream has idempotent producers, reading at most two elements.
-    pub(super) fn has_producers(&self) -> io::Result<bool> {
+    pub(super) fn has_idempotent_producers(&self) -> io::Result<bool> {
         let first = |(from, to): (Vec<u8>, Vec<u8>)| {
             let range = self.id.element_key(CollectionPart::Stream, &from)
                 ..self.id.element_key(CollectionPart::Stream, &to);
             self.reader.elements(range).next().transpose()
         };
-        let state = first((ElementKey::State.suffix(), ElementKey::State.exclusive_end_suffix()))?;
-        let state = state.and_then(|state| Stream::from_state(&state.value));
+        let state =
+            first((ElementKey::State.key_suffix(), ElementKey::State.exclusive_end_suffix()))?;
+        let state = state.and_then(|state| Stream::from_encoded_state(&state.value));
         let Some(producers) = state.and_then(|state| state.producers) else { return Ok(false) };
         let oldest =
             producers.retention.oldest_retained_id(self.reader.to_wall_clock(self.reader.now.0));
         Ok(producers.has_non_default_state()
-            || first(SentMessage::unexpired_range(producers.epoch, oldest))?.is_some())
+            || first(TrackedMessage::unexpired_key_range(producers.epoch, oldest))?.is_some())
     }
 
     fn pack_compact(&self, compact: CompactState) -> io::Result<Option<Vec<u8>>> {
@@ -151,8 +152,8 @@ impl<'r> LargeValueReader<'r> {
         Some(all).filter(|all| !all.is_empty()).map(pack).transpose()
     }
 
-    /// Packs all elements into one value of at most `limit` bytes. See [`DumpReader::pack`].
-    pub(super) fn pack(&self, limit: usize) -> io::Result<Option<Vec<u8>>> {
+    /// Packs all elements into one value of at most `limit` bytes. See [`DumpReader::read_packed_value`].
+    pub(super) fn read_packed_value(&self, limit: usize) -> io::Result<Option<Vec<u8>>> {
         let too_long = || too_long(self.value_type, limit);
         if let Some(compact) = self.compact {
             let packed = self.pack_compact(compact)?;
@@ -167,7 +168,7 @@ impl<'r> LargeValueReader<'r> {
         for element in self.reader.elements(self.id.key_range(self.parts)) {
             let element = element?;
             length += match block_continuation(&element) {
-                Some(piece) => piece.entries_length(),
+                Some(piece) => piece.encoded_entries_length(),
                 // Each key suffix includes 8 bytes that do not appear in the packed value.
                 None => (element.suffix().len() + element.value.len()).saturating_sub(8),
             };
@@ -190,7 +191,7 @@ impl<'r> LargeValueReader<'r> {
             CollectionPart::Stream,
             &ElementKey::Block(StreamId::MAX).exclusive_end_suffix(),
         );
-        ElementKey::Block(StreamId::MIN).key_in(self.id)..end
+        ElementKey::Block(StreamId::MIN).full_key(self.id)..end
     }
 
     fn object(&self, elements: Vec<Element>) -> Option<Object> {
@@ -210,7 +211,7 @@ impl<'r> LargeValueReader<'r> {
         let mut next = move || {
             let mut piece = Vec::new();
             while let Some(chunk) = later.take().map(Ok).or_else(|| chunks.next()).transpose()? {
-                let first = chunks::chunk_start_offset(chunk.borrowed(), start + piece.len());
+                let first = chunks::chunk_start_offset(chunk.as_element_ref(), start + piece.len());
                 let at = first.ok_or_else(malformed)? - start;
                 piece.resize(at.min(PIECE), 0);
                 if at >= PIECE {
@@ -229,7 +230,7 @@ impl<'r> LargeValueReader<'r> {
 /// Parses the element if it continues a stream block that started in an earlier element, and
 /// returns `None` otherwise.
 fn block_continuation(element: &Element) -> Option<Block<'_>> {
-    if !element.borrowed().is_in(CollectionPart::Stream) {
+    if !element.as_element_ref().belongs_to_part(CollectionPart::Stream) {
         return None;
     }
     decode_block_piece(element.suffix(), &element.value).filter(|piece| !piece.is_first_piece())

@@ -35,12 +35,12 @@ pub use self::large::LargeValueReader;
 use crate::blocks::{self, InsertionOrder};
 use crate::elements::{self, CollectionId, CollectionPart, Element, PrimaryPartRange};
 use crate::json::Json;
-use crate::json::tree::{DocumentAssembler, DocumentTotals};
+use crate::json::tree::{DocumentAssembler, DocumentCounters};
 use crate::module::ModuleValue;
 use crate::rdb::Object;
 use crate::stream::Stream;
 use crate::types::{self, ModuleType, ValueType, is_module, is_root};
-use crate::validity::{self, InvalidKey, ValueDefect};
+use crate::validity::{self, InvalidKey, ValueValidationError};
 
 pub const ALL_SLOTS: RangeInclusive<u16> = 0..=Slot::COUNT - 1;
 
@@ -109,18 +109,18 @@ impl DumpReader {
     }
 
     /// Makes the reader skip unreadable elements instead of failing. Their errors are available
-    /// from [`take_unreadable`](DumpReader::take_unreadable).
-    pub fn skipping_unreadable(self) -> DumpReader {
+    /// from [`take_read_errors`](DumpReader::take_read_errors).
+    pub fn skip_unreadable_elements(self) -> DumpReader {
         DumpReader { unreadable: Some(RefCell::default()), ..self }
     }
 
     /// Returns the errors for the elements skipped since the previous call.
-    pub fn take_unreadable(&self) -> Vec<Error> {
+    pub fn take_read_errors(&self) -> Vec<Error> {
         self.unreadable.iter().flat_map(|errors| errors.take().into_values()).collect()
     }
 
     /// Returns the approximate number of keys in `keyspace`.
-    pub fn count(&self, keyspace: &Keyspace) -> io::Result<u64> {
+    pub fn approximate_key_count(&self, keyspace: &Keyspace) -> io::Result<u64> {
         self.snapshot.len(keyspace).map_err(io::Error::other)
     }
 
@@ -168,7 +168,7 @@ impl DumpReader {
     /// Reads the value of a record. A large value is validated later, piece by piece, as it is
     /// read.
     fn value(&self, tag: ValueTag, bytes: Vec<u8>) -> io::Result<Option<DumpedValue<'_>>> {
-        if let Some((id, totals)) = DocumentTotals::from_record(tag, &bytes) {
+        if let Some((id, totals)) = DocumentCounters::from_record(tag, &bytes) {
             let Some(text) = self.document(id, totals)? else { return Ok(None) };
             let document = ModuleValue::new(ModuleType::of::<Json>(), text, Vec::new());
             return Ok(Some(DumpedValue::Whole(Object::Module(document.ok_or_else(malformed)?))));
@@ -184,7 +184,7 @@ impl DumpReader {
                 .map(DumpedValue::Whole),
         };
         if let Some(DumpedValue::Whole(object)) = &value {
-            validity::check(object).map_err(invalid)?;
+            validity::validate_object(object).map_err(invalid)?;
         }
         Ok(value)
     }
@@ -206,9 +206,10 @@ impl DumpReader {
     }
 
     /// Returns whether `entry` is a stream with idempotent producers.
-    pub fn has_producers(&self, entry: &Entry) -> io::Result<bool> {
+    pub fn has_idempotent_producers(&self, entry: &Entry) -> io::Result<bool> {
         if entry.tag == ValueType::Stream.root_tag() {
-            return LargeValueReader::from_root(self, entry.tag, &entry.value)?.has_producers();
+            return LargeValueReader::from_root(self, entry.tag, &entry.value)?
+                .has_idempotent_producers();
         }
         let stream = (entry.tag == ValueType::Stream.tag()).then(|| Stream::parse(&entry.value));
         Ok(stream.flatten().and_then(|stream| stream.producers).is_some_and(|mut producers| {
@@ -227,11 +228,16 @@ impl DumpReader {
     ///
     /// # Errors
     /// Fails with [`ErrorKind::FileTooLarge`] if the value would exceed `limit` bytes.
-    pub fn pack(&self, tag: ValueTag, root: &[u8], limit: usize) -> io::Result<Option<Vec<u8>>> {
+    pub fn read_packed_value(
+        &self,
+        tag: ValueTag,
+        root: &[u8],
+        limit: usize,
+    ) -> io::Result<Option<Vec<u8>>> {
         if !is_module(tag) {
-            return LargeValueReader::from_root(self, tag, root)?.pack(limit);
+            return LargeValueReader::from_root(self, tag, root)?.read_packed_value(limit);
         }
-        if let Some((id, totals)) = DocumentTotals::from_record(tag, root) {
+        if let Some((id, totals)) = DocumentCounters::from_record(tag, root) {
             if Json::record_length(totals.length) > limit {
                 return Err(too_long(ValueType::Module(ModuleType::of::<Json>()), limit));
             }
@@ -239,19 +245,19 @@ impl DumpReader {
         }
         let chunked = ChunkedModuleValue::from_root(self, root.to_vec())?;
         match chunked.header() {
-            it if root.len() + it.body_length <= limit => chunked.pack().map(Some),
+            it if root.len() + it.body_length <= limit => chunked.read_packed_value().map(Some),
             it => Err(too_long(ValueType::Module(it.module_type), limit)),
         }
     }
 
     /// Reassembles the text of a JSON document from its nodes. Returns `None` if an unreadable node
     /// was skipped, because the rest do not form a document.
-    fn document(&self, id: CollectionId, totals: DocumentTotals) -> io::Result<Option<Vec<u8>>> {
+    fn document(&self, id: CollectionId, totals: DocumentCounters) -> io::Result<Option<Vec<u8>>> {
         let mut nodes = DocumentAssembler::new(totals);
         for node in self.elements(DocumentAssembler::text_key_range(id)) {
-            nodes.add(node?.borrowed());
+            nodes.add(node?.as_element_ref());
         }
-        match nodes.text() {
+        match nodes.assemble_json() {
             Err(_) if self.unreadable.as_ref().is_some_and(|it| !it.borrow().is_empty()) => {
                 Ok(None)
             }
@@ -268,7 +274,7 @@ impl DumpReader {
         range: Range<Vec<u8>>,
     ) -> impl Iterator<Item = io::Result<(Element, InsertionOrder)>> {
         let entries =
-            self.elements.as_ref().map(|it| blocks::elements_in(&self.snapshot, it, range));
+            self.elements.as_ref().map(|it| blocks::elements_in_range(&self.snapshot, it, range));
         entries.into_iter().flatten().filter_map(|entry| match (entry, &self.unreadable) {
             (Ok(found), _) => Some(found.ok_or_else(malformed)),
             (Err(error), Some(skipped))
@@ -307,18 +313,18 @@ fn too_long(value_type: ValueType, limit: usize) -> io::Error {
     io::Error::new(ErrorKind::FileTooLarge, text)
 }
 
-fn invalid(defect: ValueDefect) -> io::Error {
+fn invalid(defect: ValueValidationError) -> io::Error {
     io::Error::new(ErrorKind::InvalidData, defect)
 }
 
 fn malformed() -> io::Error {
-    invalid(ValueDefect::Malformed)
+    invalid(ValueValidationError::Malformed)
 }
 
-/// Attaches the key name to a [`ValueDefect`] error, turning it into an [`InvalidKey`]. Other
+/// Attaches the key name to a [`ValueValidationError`] error, turning it into an [`InvalidKey`]. Other
 /// errors are returned unchanged.
 pub fn add_key_to_error(key: &[u8], error: io::Error) -> io::Error {
-    match error.downcast::<ValueDefect>() {
+    match error.downcast::<ValueValidationError>() {
         Ok(defect) => {
             io::Error::new(ErrorKind::InvalidData, InvalidKey { key: key.into(), defect })
         }

@@ -1,6 +1,6 @@
 //! Tests that large values survive being dumped and loaded again.
 
-use aryavarth::{Effect, WriteBatch};
+use aryavarth::{WriteBatch, WriteEffect};
 
 use super::*;
 use crate::rdb::{self, EntryId, Format, HashField, RdbItem, RdbWriter, StreamEntry};
@@ -10,7 +10,7 @@ const LATER: u64 = 1 << 45;
 /// Creates a store with a single key whose value is stored as one record per element.
 fn store_with(object: Object) -> KvStore {
     let store = KvStore::in_memory().unwrap();
-    store.numbered_keyspace(ELEMENTS.number, ELEMENTS.name, Keyspace::ordered()).unwrap();
+    store.keyspace_with_number(ELEMENTS.number, ELEMENTS.name, Keyspace::ordered()).unwrap();
     let id = CollectionId::new(Slot::for_key(b"key"), 7);
     let mut batch = WriteBatch::new();
     let tag = object.value_type().root_tag();
@@ -31,7 +31,7 @@ fn store_with(object: Object) -> KvStore {
         }
     }
     batch.in_keyspace(store.number());
-    batch.push(b"key", Effect::Set { value: &root, tag, expires_at: Some(UnixMillis(LATER)) });
+    batch.push(b"key", WriteEffect::Set { value: &root, tag, expires_at: Some(UnixMillis(LATER)) });
     store.write(&batch).unwrap();
     store
 }
@@ -108,7 +108,7 @@ fn large_values_round_trip_in_bounded_pieces() {
         let key = reader.keys(&store, ALL_SLOTS).next().unwrap().unwrap();
         let mut lengths = Vec::new();
         let mut measure = |command: aryavarth_resp::Command| {
-            lengths.push(command.packed().len());
+            lengths.push(command.to_resp_bytes().len());
             Ok(())
         };
         key.emit_restore_commands(&mut measure).unwrap();
@@ -118,10 +118,10 @@ fn large_values_round_trip_in_bounded_pieces() {
             writer.key(&key).unwrap();
             let file = writer.finish().unwrap();
             let mut file = rdb::RdbReader::open(&file[..], 1 << 30).unwrap();
-            let Some(RdbItem::Entry(entry)) = file.read().unwrap() else { panic!("{name}") };
+            let Some(RdbItem::Entry(entry)) = file.read_item().unwrap() else { panic!("{name}") };
             let rdb::RdbValue::Object(read) = entry.value else { panic!("{name} is malformed") };
             assert!(sorted(read) == object && entry.expires_at == Some(LATER), "{name}");
-            assert_eq!(file.read().unwrap(), None);
+            assert_eq!(file.read_item().unwrap(), None);
         }
     }
 }
@@ -147,14 +147,14 @@ fn a_packed_collection_has_a_maximum_length() {
     let store = store_with(Object::List(vec![vec![b'x'; 5000]; 3]));
     let reader = DumpReader::new(&store).unwrap();
     let root = store.get_entry("key").unwrap().unwrap();
-    let pack = |limit| reader.pack(root.tag, &root.value, limit);
+    let pack = |limit| reader.read_packed_value(root.tag, &root.value, limit);
     let packed = pack(20_000).unwrap().unwrap();
     for limit in [packed.len() - 1, 200] {
         assert_eq!(pack(limit).unwrap_err().kind(), ErrorKind::FileTooLarge);
     }
     assert_eq!(pack(packed.len()).unwrap(), Some(packed));
     let other = CollectionId::new(Slot::for_key(b"key"), 8);
-    assert_eq!(reader.pack(root.tag, &other.encode_plain_root(), 400).unwrap(), None);
+    assert_eq!(reader.read_packed_value(root.tag, &other.encode_plain_root(), 400).unwrap(), None);
 }
 
 #[test]
@@ -166,18 +166,18 @@ fn chunked_module_values_round_trip() {
         let store = store_with(object.clone());
         let reader = DumpReader::new(&store).unwrap();
         let root = store.get_entry("key").unwrap().unwrap();
-        let packed = reader.pack(root.tag, &root.value, usize::MAX).unwrap();
+        let packed = reader.read_packed_value(root.tag, &root.value, usize::MAX).unwrap();
         assert!(packed == types::pack(object.clone()).ok().map(|(_, bytes)| bytes));
         assert_eq!(
-            reader.pack(root.tag, &root.value, 5000).unwrap_err().kind(),
+            reader.read_packed_value(root.tag, &root.value, 5000).unwrap_err().kind(),
             ErrorKind::FileTooLarge
         );
         let mut writer = RdbWriter::begin(Vec::new(), Format::Redis7, &[]).unwrap();
         writer.key(&reader.decode_key(root).unwrap().unwrap()).unwrap();
         let file = writer.finish().unwrap();
         let mut file = rdb::RdbReader::open(&file[..], 1 << 30).unwrap();
-        let Some(RdbItem::Entry(entry)) = file.read().unwrap() else { panic!("no key") };
+        let Some(RdbItem::Entry(entry)) = file.read_item().unwrap() else { panic!("no key") };
         assert!(entry.value == rdb::RdbValue::Object(object) && entry.expires_at == Some(LATER));
-        assert_eq!(file.read().unwrap(), None);
+        assert_eq!(file.read_item().unwrap(), None);
     }
 }

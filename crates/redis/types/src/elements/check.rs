@@ -1,8 +1,8 @@
 //! Checks elements of unknown origin, such as those of a backup, before they are stored.
 
 use super::{
-    CollectionPart, ElementRef, HASH_LENGTH, decode_owner, name_from_suffix, name_suffix,
-    position_from_suffix, score_and_member, split_deadline,
+    CollectionPart, ElementRef, HASH_LENGTH, decode_name_suffix, decode_owner,
+    decode_position_suffix, decode_score_suffix, encode_name_suffix, split_deadline,
 };
 use crate::{chunks, json, module, stream};
 
@@ -13,9 +13,9 @@ impl ElementRef<'_> {
         let suffix = self.suffix();
         let value = self.value;
         let has_name = |suffix: &[u8]| {
-            suffix.len() >= HASH_LENGTH && name_suffix(name_from_suffix(suffix)) == suffix
+            suffix.len() >= HASH_LENGTH && encode_name_suffix(decode_name_suffix(suffix)) == suffix
         };
-        let is_in = |part| self.is_in(part);
+        let is_in = |part| self.belongs_to_part(part);
         if is_in(CollectionPart::Names) {
             has_name(suffix)
         } else if is_in(CollectionPart::Expiring) {
@@ -23,10 +23,10 @@ impl ElementRef<'_> {
         } else if is_in(CollectionPart::Deadlines) {
             split_deadline(suffix).is_some() && value.is_empty()
         } else if is_in(CollectionPart::Scores) {
-            let score = score_and_member(suffix).map(|(score, _)| score);
+            let score = decode_score_suffix(suffix).map(|(score, _)| score);
             score.is_some_and(|score| !score.is_nan()) && value.is_empty()
         } else if is_in(CollectionPart::Items) {
-            position_from_suffix(suffix).is_some()
+            decode_position_suffix(suffix).is_some()
         } else if is_in(CollectionPart::Chunks) {
             chunks::chunk_start_offset(self, 0).is_some()
         } else if is_in(CollectionPart::Body) {
@@ -46,7 +46,9 @@ mod tests {
     use aryavarth_topology::Slot;
 
     use super::*;
-    use crate::elements::{CollectionId, position_suffix, prefix_with_deadline, score_suffix};
+    use crate::elements::{
+        CollectionId, encode_position_suffix, encode_score_suffix, prefix_with_deadline,
+    };
     use crate::hash::Hash;
     use crate::list::{List, ListEnd};
     use crate::sorted_set::SortedSet;
@@ -82,7 +84,7 @@ mod tests {
         let mut stream = Stream::default();
         (1..=150).for_each(|id| stream.append(StreamId::new(id, 0), &[b"f", b"v"]));
         let mut group = Group::default();
-        group.insert(0, b"consumer", 5);
+        group.create_consumer_at(0, b"consumer", 5);
         stream.set_groups(&Groups::from([(b"g".to_vec(), group)]));
         // Expect one state record, two blocks stored in five pieces, one group and one consumer.
         assert_eq!(elements(&stream), 8);
@@ -93,17 +95,17 @@ mod tests {
         for (part, suffix, value) in [
             (CollectionPart::Names, &b"short"[..], &b""[..]),
             (CollectionPart::Names, b"12345678name", b""),
-            (CollectionPart::Expiring, &name_suffix(b"name"), b"short"),
+            (CollectionPart::Expiring, &encode_name_suffix(b"name"), b"short"),
             (
                 CollectionPart::Deadlines,
                 &prefix_with_deadline(aryavarth::UnixMillis(1), b"name"),
                 b"x",
             ),
-            (CollectionPart::Scores, &score_suffix(f64::NAN, b"a"), b""),
-            (CollectionPart::Scores, &score_suffix(1.0, b"a"), b"x"),
+            (CollectionPart::Scores, &encode_score_suffix(f64::NAN, b"a"), b""),
+            (CollectionPart::Scores, &encode_score_suffix(1.0, b"a"), b"x"),
             (CollectionPart::Items, b"short", b""),
-            (CollectionPart::Chunks, &position_suffix(1), b"x"),
-            (CollectionPart::Chunks, &position_suffix(4096), b""),
+            (CollectionPart::Chunks, &encode_position_suffix(1), b"x"),
+            (CollectionPart::Chunks, &encode_position_suffix(4096), b""),
             (CollectionPart::Stream, &[0], b"short"),
             (CollectionPart::Stream, &[1; 17], b"\x07\0\0\0\0\0\xff"),
             (CollectionPart::Stream, &[9], b""),

@@ -6,7 +6,7 @@
 //! the root records the encoding that Redis would use, and the blocks record each element's
 //! insertion order.
 
-use super::{CollectionPart, Element, ElementRef, name_from_suffix};
+use super::{CollectionPart, Element, ElementRef, decode_name_suffix};
 use crate::blocks::InsertionOrder;
 use crate::integer;
 use crate::types::ValueType;
@@ -62,7 +62,7 @@ impl CompactState {
 
     /// Returns the encoding state after setting an element, or `None` if the element is too long
     /// for a compact encoding.
-    pub fn after_setting(
+    pub fn state_after_insert(
         self,
         part: CollectionPart,
         suffix: &[u8],
@@ -73,13 +73,13 @@ impl CompactState {
                 (CompactEncoding::ExpiringListpack, value.len().saturating_sub(8))
             }
             (_, CompactEncoding::Intset)
-                if integer::parse_i64(name_from_suffix(suffix)).is_none() =>
+                if integer::parse_i64(decode_name_suffix(suffix)).is_none() =>
             {
                 (CompactEncoding::Listpack, 0)
             }
             (_, encoding) => (encoding, value.len()),
         };
-        (name_from_suffix(suffix).len().max(length) <= MAX_LISTPACK_TEXT)
+        (decode_name_suffix(suffix).len().max(length) <= MAX_LISTPACK_TEXT)
             .then_some(CompactState { encoding, ..self })
     }
 
@@ -103,10 +103,10 @@ impl CompactState {
     #[inline]
     pub fn sort_key(element: ElementRef<'_>, arrival: InsertionOrder) -> (InsertionOrder, i64) {
         let number = match arrival {
-            InsertionOrder::NONE if element.is_in(CollectionPart::Expiring) => {
+            InsertionOrder::NONE if element.belongs_to_part(CollectionPart::Expiring) => {
                 element.value.first_chunk().copied().map(i64::from_be_bytes)
             }
-            InsertionOrder::NONE => integer::parse_i64(name_from_suffix(element.suffix())),
+            InsertionOrder::NONE => integer::parse_i64(decode_name_suffix(element.suffix())),
             _ => None,
         };
         (arrival, number.unwrap_or(0))
@@ -114,9 +114,11 @@ impl CompactState {
 
     /// Sorts the elements into the [order](CompactState::sort_key) in which Redis would return
     /// them.
-    pub fn sorted(mut all: Vec<(Element, InsertionOrder)>) -> impl Iterator<Item = Element> {
+    pub fn sort_in_redis_order(
+        mut all: Vec<(Element, InsertionOrder)>,
+    ) -> impl Iterator<Item = Element> {
         all.sort_by_cached_key(|(element, arrival)| {
-            CompactState::sort_key(element.borrowed(), *arrival)
+            CompactState::sort_key(element.as_element_ref(), *arrival)
         });
         all.into_iter().map(|(element, _)| element)
     }

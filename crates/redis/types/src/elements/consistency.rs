@@ -9,10 +9,10 @@ use aryavarth::{Entry, Keyspace, KeyspaceNumber, UnixMillis};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
-    CollectionId, CollectionPart, Element, ElementRef, encode_owner, name_from_suffix, root,
+    CollectionId, CollectionPart, Element, ElementRef, decode_name_suffix, encode_owner, root,
     split_deadline,
 };
-use crate::json::tree::{DocumentAssembler, DocumentTotals};
+use crate::json::tree::{DocumentAssembler, DocumentCounters};
 use crate::module::{ModuleValueHeader, chunk_start};
 use crate::stream::StreamConsistencyCheck;
 use crate::types::ValueType;
@@ -36,13 +36,13 @@ impl MultisetChecksum {
         self.0 = self.0.wrapping_sub(xxh3_64(&pieces.concat()));
     }
 
-    pub(crate) fn is_balanced(self) -> bool {
+    pub(crate) fn is_zero(self) -> bool {
         self.0 == 0
     }
 }
 
 /// Fails with the given description unless the condition holds.
-pub(crate) fn require(
+pub(crate) fn ensure_consistent(
     holds: bool,
     contradiction: CollectionInconsistency,
 ) -> Result<(), CollectionInconsistency> {
@@ -70,7 +70,7 @@ pub fn find_inconsistency(
         return Ok(Some("its elements do not name this key as their owner"));
     }
     let mut tally = Tally::new(value_type, now);
-    if let Some((_, totals)) = DocumentTotals::from_record(record.tag, &record.value) {
+    if let Some((_, totals)) = DocumentCounters::from_record(record.tag, &record.value) {
         tally.document = Some(DocumentAssembler::new(totals));
     } else if let ValueType::Module(_) = value_type {
         let Some(header) = ModuleValueHeader::from_root(&record.value).filter(|it| it.is_valid())
@@ -91,11 +91,11 @@ pub fn find_inconsistency(
             return Ok(Some("its blocks overlap"));
         }
         for element in all {
-            let order = require(last < element.key, "its elements are not in order");
-            if let Err(contradiction) = order.and_then(|()| tally.add(element.borrowed())) {
+            let order = ensure_consistent(last < element.key, "its elements are not in order");
+            if let Err(contradiction) = order.and_then(|()| tally.add(element.as_element_ref())) {
                 return Ok(Some(contradiction));
             }
-            if element.is_in(CollectionPart::Expiring)
+            if element.belongs_to_part(CollectionPart::Expiring)
                 && tally.live(&element.value).is_some()
                 && has(elements, &id.element_key(CollectionPart::Names, element.suffix()))?
             {
@@ -159,45 +159,46 @@ impl Tally {
     }
 
     fn add(&mut self, element: ElementRef<'_>) -> Result<(), CollectionInconsistency> {
-        require(element.is_valid(), "it has a malformed element")?;
+        ensure_consistent(element.is_valid(), "it has a malformed element")?;
         let suffix = element.suffix();
         let value = element.value;
         match self.value_type {
-            ValueType::String if element.is_in(CollectionPart::Chunks) => {
+            ValueType::String if element.belongs_to_part(CollectionPart::Chunks) => {
                 let first = chunks::chunk_start_offset(element, self.body_length)
                     .ok_or("its chunks overlap")?;
                 self.body_length = first + value.len();
             }
-            ValueType::List if element.is_in(CollectionPart::Items) => {}
-            ValueType::Set if element.is_in(CollectionPart::Names) && value.is_empty() => {}
-            ValueType::Hash if element.is_in(CollectionPart::Names) => {}
-            ValueType::Hash if element.is_in(CollectionPart::Expiring) => {
+            ValueType::List if element.belongs_to_part(CollectionPart::Items) => {}
+            ValueType::Set
+                if element.belongs_to_part(CollectionPart::Names) && value.is_empty() => {}
+            ValueType::Hash if element.belongs_to_part(CollectionPart::Names) => {}
+            ValueType::Hash if element.belongs_to_part(CollectionPart::Expiring) => {
                 if let Some(deadline) = self.live(value) {
-                    self.index.add(&[&deadline.0.to_be_bytes(), name_from_suffix(suffix)], 1);
+                    self.index.add(&[&deadline.0.to_be_bytes(), decode_name_suffix(suffix)], 1);
                     self.last_deadline = self.last_deadline.max(Some(deadline));
                 }
                 return Ok(());
             }
-            ValueType::Hash if element.is_in(CollectionPart::Deadlines) => {
+            ValueType::Hash if element.belongs_to_part(CollectionPart::Deadlines) => {
                 if self.live(suffix).is_some() {
                     self.index.subtract(&[suffix]);
                 }
                 return Ok(());
             }
-            ValueType::SortedSet if element.is_in(CollectionPart::Names) => {
-                self.index.add(&[value, name_from_suffix(suffix)], 1);
+            ValueType::SortedSet if element.belongs_to_part(CollectionPart::Names) => {
+                self.index.add(&[value, decode_name_suffix(suffix)], 1);
             }
-            ValueType::SortedSet if element.is_in(CollectionPart::Scores) => {
+            ValueType::SortedSet if element.belongs_to_part(CollectionPart::Scores) => {
                 self.index.subtract(&[suffix])
             }
-            ValueType::Stream if element.is_in(CollectionPart::Stream) => {
+            ValueType::Stream if element.belongs_to_part(CollectionPart::Stream) => {
                 self.stream.add(suffix, value)?
             }
-            ValueType::Module(_) if element.is_in(CollectionPart::Nodes) => {
+            ValueType::Module(_) if element.belongs_to_part(CollectionPart::Nodes) => {
                 self.document.as_mut().ok_or("it has an element of another type")?.add(element);
             }
-            ValueType::Module(_) if element.is_in(CollectionPart::Body) => {
-                require(
+            ValueType::Module(_) if element.belongs_to_part(CollectionPart::Body) => {
+                ensure_consistent(
                     chunk_start(element) < Some(self.body_length),
                     "it has a chunk behind its end",
                 )?;
@@ -218,11 +219,14 @@ impl Tally {
             ValueType::Hash => "its fields and its index of deadlines differ",
             _ => "its members and its index of scores differ",
         };
-        require(self.index.is_balanced(), indexes)?;
-        require(end.is_some() || self.lasting > 0 || self.last_deadline.is_some(), "it is empty")?;
+        ensure_consistent(self.index.is_zero(), indexes)?;
+        ensure_consistent(
+            end.is_some() || self.lasting > 0 || self.last_deadline.is_some(),
+            "it is empty",
+        )?;
         let last = self.last_deadline.filter(|_| self.lasting == 0);
         let agrees = end.filter(|end| *end > self.now) == last;
-        require(agrees, "its key does not expire with its last field")?;
+        ensure_consistent(agrees, "its key does not expire with its last field")?;
         if self.value_type == ValueType::Stream { self.stream.finish() } else { Ok(()) }
     }
 }
@@ -233,7 +237,7 @@ mod tests {
     use aryavarth_topology::Slot;
 
     use super::*;
-    use crate::elements::{name_suffix, pack_score, position_suffix};
+    use crate::elements::{encode_name_suffix, encode_position_suffix, pack_score};
     use crate::hash::Hash;
     use crate::sorted_set::SortedSet;
     use crate::stream::{Group, Groups, PendingEntry, Stream, StreamId};
@@ -294,7 +298,7 @@ mod tests {
             .unwrap();
         assert_eq!(set.check(), Some("its members and its index of scores differ"));
         set.elements
-            .set(set.id.element_key(CollectionPart::Items, &position_suffix(1)), "")
+            .set(set.id.element_key(CollectionPart::Items, &encode_position_suffix(1)), "")
             .unwrap();
         assert_eq!(set.check(), Some("it has an element of another type"));
     }
@@ -309,7 +313,7 @@ mod tests {
         hash.root.value = hash.id.encode_expiring_root(UnixMillis(7));
         assert_eq!(hash.check(), Some("its key does not expire with its last field"));
         hash.elements
-            .set(hash.id.element_key(CollectionPart::Names, &name_suffix(b"b")), "")
+            .set(hash.id.element_key(CollectionPart::Names, &encode_name_suffix(b"b")), "")
             .unwrap();
         assert_eq!(hash.check(), Some("it has a field with and without a deadline"));
     }
@@ -319,7 +323,7 @@ mod tests {
         let mut stream = Stream::default();
         (1..=150).for_each(|id| stream.append(StreamId::new(id, 0), &[b"f", b"v"]));
         let mut group = Group::default();
-        group.insert(0, b"consumer", 5);
+        group.create_consumer_at(0, b"consumer", 5);
         let pending = PendingEntry { consumer: 0, delivered_at: 5, deliveries: 1 };
         group.pending.insert(StreamId::new(1, 0), pending);
         stream.set_groups(&Groups::from([(b"g".to_vec(), group)]));

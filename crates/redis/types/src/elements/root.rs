@@ -64,7 +64,7 @@ impl CollectionId {
 
     /// Returns a copy of another collection's metadata record that points to this collection
     /// instead. Expiration times and state are preserved.
-    pub fn root_copied_from(self, other: &[u8]) -> Vec<u8> {
+    pub fn rewrite_root_id(self, other: &[u8]) -> Vec<u8> {
         let mut root = other.to_vec();
         if let Some(id) = root.get_mut(1..LENGTH) {
             id.copy_from_slice(&self.encode_plain_root()[1..]);
@@ -165,8 +165,8 @@ mod tests {
             let deadline = deadline.map(UnixMillis);
             let (root, at) = with_key_deadline(&expiring, deadline).unwrap();
             assert_eq!((at, key_deadline(&root, Some(at))), (UnixMillis(expires_at), deadline));
-            let other = id.in_slot_of(b"other");
-            let copy = other.root_copied_from(&root);
+            let other = id.with_key_slot(b"other");
+            let copy = other.rewrite_root_id(&root);
             assert_eq!(CollectionId::from_root(&root), Some(id));
             assert_eq!(CollectionId::from_root(&copy), Some(other));
             assert_eq!(
@@ -175,8 +175,8 @@ mod tests {
             );
         }
         assert_eq!(
-            id.in_slot_of(b"other").root_copied_from(&lasting),
-            id.in_slot_of(b"other").encode_plain_root()
+            id.with_key_slot(b"other").rewrite_root_id(&lasting),
+            id.with_key_slot(b"other").encode_plain_root()
         );
     }
 

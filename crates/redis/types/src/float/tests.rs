@@ -94,13 +94,13 @@ fn edges_of_the_range() {
 
 #[test]
 fn long_numbers() {
-    let zeros = "0".repeat(LONGEST_NUMBER - 1);
+    let zeros = "0".repeat(MAX_FLOAT_TEXT_LENGTH - 1);
     assert_eq!(sum(&format!("{zeros}1"), "1"), "2");
     assert_eq!(sum(&format!("{zeros}01"), "1"), NOT_A_FLOAT);
     let nines = "9".repeat(4900);
     assert_eq!(sum(&format!("0.{nines}"), "0"), "1");
     assert_eq!(sum(&format!("{nines}e-4900"), "0"), "1");
-    assert_eq!(sum(&"1".repeat(LONGEST_NUMBER), "1"), NOT_A_FLOAT);
+    assert_eq!(sum(&"1".repeat(MAX_FLOAT_TEXT_LENGTH), "1"), NOT_A_FLOAT);
     // Test values exactly halfway between two representable numbers, and just above that point.
     let zeros = "0".repeat(5000);
     assert_eq!(sum(&format!("36893488147419103234.{zeros}"), "0"), "36893488147419103232");

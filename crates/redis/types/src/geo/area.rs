@@ -28,7 +28,7 @@ pub struct Area {
 impl Area {
     /// Returns the distance in meters from the center to `point`, or `None` if the point is outside
     /// the area.
-    pub fn distance(&self, point: Point) -> Option<f64> {
+    pub fn distance_if_inside(&self, point: Point) -> Option<f64> {
         let distance = self.center.distance(point);
         let is_inside = match self.shape {
             Shape::Circle { radius } => distance <= radius,
@@ -70,16 +70,16 @@ impl Area {
         let east = longitude + width;
 
         let mut steps = steps_for(reach, latitude);
-        let mut cell = grid.cell(self.center, steps);
-        let is_covered = grid.edges(cell.neighbor(0, 1)).north >= north
-            && grid.edges(cell.neighbor(0, -1)).south <= south
-            && grid.edges(cell.neighbor(1, 0)).east >= east
-            && grid.edges(cell.neighbor(-1, 0)).west <= west;
+        let mut cell = grid.cell_containing(self.center, steps);
+        let is_covered = grid.cell_bounds(cell.neighbor(0, 1)).north >= north
+            && grid.cell_bounds(cell.neighbor(0, -1)).south <= south
+            && grid.cell_bounds(cell.neighbor(1, 0)).east >= east
+            && grid.cell_bounds(cell.neighbor(-1, 0)).west <= west;
         if steps > 1 && !is_covered {
             steps -= 1;
-            cell = grid.cell(self.center, steps);
+            cell = grid.cell_containing(self.center, steps);
         }
-        let edges = grid.edges(cell);
+        let edges = grid.cell_bounds(cell);
         let is_needed = |(to_east, to_north): (i32, i32)| {
             steps < 2
                 || !(to_north < 0 && edges.south < south

@@ -32,7 +32,7 @@ impl Grid {
     pub(super) const STANDARD: Grid = Grid { longitude: 180.0, latitude: 90.0 };
 
     /// Returns the cell that contains `point`, at a precision of `steps` bits per coordinate.
-    pub(super) fn cell(&self, point: Point, steps: u32) -> Cell {
+    pub(super) fn cell_containing(&self, point: Point, steps: u32) -> Cell {
         let place = |degrees: f64, most: f64| {
             ((degrees + most) / (most + most) * f64::from(1u32 << steps)) as u32
         };
@@ -40,7 +40,7 @@ impl Grid {
         Cell { bits: longitude << 1 | spread(place(point.latitude, self.latitude)), steps }
     }
 
-    pub(super) fn edges(&self, cell: Cell) -> CellBounds {
+    pub(super) fn cell_bounds(&self, cell: Cell) -> CellBounds {
         let count = f64::from(1u32 << cell.steps);
         let degrees = |place: f64, most: f64| -most + place / count * (most + most);
         let (longitude, latitude) = cell.column_and_row();
@@ -55,7 +55,7 @@ impl Grid {
     }
 
     pub(super) fn center(&self, cell: Cell) -> Point {
-        let edges = self.edges(cell);
+        let edges = self.cell_bounds(cell);
         let longitude = self.longitude;
         let latitude = self.latitude;
         Point {

@@ -52,7 +52,7 @@ impl Point {
     }
 
     pub fn score(self) -> f64 {
-        Grid::SCORES.cell(self, STEPS).bits as f64
+        Grid::SCORES.cell_containing(self, STEPS).bits as f64
     }
 
     /// Returns the great-circle distance to `other` in meters.
@@ -72,7 +72,7 @@ impl Point {
     /// have only 52 bits.
     pub fn geohash(self) -> [u8; 11] {
         const ALPHABET: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
-        let bits = Grid::STANDARD.cell(self, STEPS).bits;
+        let bits = Grid::STANDARD.cell_containing(self, STEPS).bits;
         let mut text = [b'0'; 11];
         for (index, character) in text.iter_mut().take(10).enumerate() {
             *character = ALPHABET[(bits >> (47 - 5 * index)) as usize % ALPHABET.len()];

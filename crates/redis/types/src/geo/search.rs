@@ -19,9 +19,9 @@ pub struct GeoMatch<'s> {
 pub fn search<'s>(set: &'s SortedSet, area: &Area, enough: usize) -> Vec<GeoMatch<'s>> {
     let mut found = Vec::new();
     for interval in area.score_ranges() {
-        for (member, score) in set.slice(set.ranks_by_score(&interval)) {
+        for (member, score) in set.slice(set.rank_range_by_score(&interval)) {
             let point = Point::from_score(score);
-            if let Some(distance) = area.distance(point) {
+            if let Some(distance) = area.distance_if_inside(point) {
                 found.push(GeoMatch { member, score, point, distance });
                 if found.len() >= enough {
                     return found;

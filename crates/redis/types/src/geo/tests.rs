@@ -92,7 +92,7 @@ proptest! {
         let names: Vec<String> = (0..scores.len()).map(|number| number.to_string()).collect();
         let pairs = names.iter().map(String::as_bytes).zip(scores.iter().copied());
         let set: SortedSet = pairs.collect();
-        let inside = scores.iter().filter(|score| area.distance(Point::from_score(**score)).is_some());
+        let inside = scores.iter().filter(|score| area.distance_if_inside(Point::from_score(**score)).is_some());
         prop_assert_eq!(search(&set, &area, usize::MAX).len(), inside.count());
     }
 }

@@ -14,12 +14,13 @@ use aryavarth::UnixMillis;
 pub use self::packed::{Field, Fields, field_deadlines, key_deadline, with_key_deadline};
 use self::packed::{Header, read_field};
 use super::elements::{
-    self, CollectionPart, Element, ElementSink, ElementSplitStatus, MAX_NAME, prefix_with_deadline,
+    self, CollectionPart, Element, ElementSink, ElementSplitStatus, MAX_ELEMENT_NAME_LENGTH,
+    prefix_with_deadline,
 };
 use super::rdb::{self, Object};
 use super::table::{InsertionOrderedMap, TextSpan};
 use super::types::{Collection, NamedCollection, RedisConvertible, ValueType};
-use super::validity::{self, ValueDefect};
+use super::validity::{self, ValueValidationError};
 use crate::elements::{CompactEncoding, CompactState, MAX_LISTPACK_TEXT};
 
 /// The latest field expiration time that Redis supports, in Unix milliseconds.
@@ -144,7 +145,7 @@ impl Collection for Hash {
     }
 
     fn encode(&self, into: &mut Vec<u8>) {
-        packed::write(into, self.encoding, self.fields());
+        packed::encode_fields(into, self.encoding, self.fields());
     }
 
     fn is_empty(&self) -> bool {
@@ -179,12 +180,12 @@ impl Collection for Hash {
     }
 
     fn scatter(&self, put: &mut ElementSink<'_>) -> ElementSplitStatus {
-        let is_possible = |field: Field<'_>| field.name.len() <= MAX_NAME;
+        let is_possible = |field: Field<'_>| field.name.len() <= MAX_ELEMENT_NAME_LENGTH;
         if !self.fields().all(is_possible) {
             return ElementSplitStatus::No;
         }
         for Field { name, value, deadline } in self.fields() {
-            let suffix = elements::name_suffix(name);
+            let suffix = elements::encode_name_suffix(name);
             match deadline {
                 None => put(CollectionPart::Names, &suffix, value),
                 Some(at) => {
@@ -199,7 +200,7 @@ impl Collection for Hash {
     fn gather(elements: &mut dyn Iterator<Item = Element>) -> Option<Hash> {
         let mut fields = InsertionOrderedMap::default();
         for element in elements {
-            let (deadline, value) = match element.is_in(CollectionPart::Expiring) {
+            let (deadline, value) = match element.belongs_to_part(CollectionPart::Expiring) {
                 true => {
                     let (deadline, value) = elements::split_deadline(&element.value)?;
                     (Some(deadline), value)
@@ -207,7 +208,7 @@ impl Collection for Hash {
                 false => (None, &element.value[..]),
             };
             let value = fields.add_text(value);
-            let name = fields.add_text(elements::name_from_suffix(element.suffix()));
+            let name = fields.add_text(elements::decode_name_suffix(element.suffix()));
             fields.push(name, Content { value, deadline });
         }
         Some(Hash { fields, encoding: Encoding::Hashtable })
@@ -271,10 +272,13 @@ impl RedisConvertible for Hash {
         Some(hash)
     }
 
-    fn admit(self) -> Result<Hash, ValueDefect> {
+    fn admit(self) -> Result<Hash, ValueValidationError> {
         let latest = self.fields().filter_map(|field| field.deadline).max();
-        validity::require(latest <= Some(UnixMillis(LATEST_DEADLINE)), ValueDefect::Malformed)?;
-        validity::check_names(self.fields().map(|field| field.name))?;
+        validity::ensure_valid(
+            latest <= Some(UnixMillis(LATEST_DEADLINE)),
+            ValueValidationError::Malformed,
+        )?;
+        validity::check_unique_names(self.fields().map(|field| field.name))?;
         Ok(self)
     }
 }

@@ -84,7 +84,7 @@ pub(super) fn read_field<'a>(from: &mut &'a [u8], header: &Header) -> Option<Fie
 }
 
 /// Encodes a hash in the packed format, leaving the key's deadline unset.
-pub(super) fn write<'f>(
+pub(super) fn encode_fields<'f>(
     into: &mut Vec<u8>,
     encoding: Encoding,
     fields: impl Iterator<Item = Field<'f>> + Clone,

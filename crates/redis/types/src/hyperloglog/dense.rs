@@ -11,8 +11,8 @@ use super::REGISTERS;
 const BITS: usize = 6;
 const MASK: u16 = (1 << BITS) - 1;
 /// The smallest number of 6-bit registers that fills a whole number of bytes.
-pub(super) const GROUP: usize = 4;
-pub(super) const GROUP_BYTES: usize = GROUP * BITS / 8;
+pub(super) const REGISTERS_PER_GROUP: usize = 4;
+pub(super) const GROUP_BYTES: usize = REGISTERS_PER_GROUP * BITS / 8;
 /// The size of all registers, in bytes.
 pub(super) const SIZE: usize = REGISTERS * BITS / 8;
 
@@ -24,14 +24,14 @@ fn word(bytes: &[u8], index: usize) -> (u16, usize) {
     (u16::from_le_bytes([bytes[byte], second]), index * BITS % 8)
 }
 
-pub(super) fn get(bytes: &[u8], index: usize) -> u8 {
+pub(super) fn get_register(bytes: &[u8], index: usize) -> u8 {
     let (word, shift) = word(bytes, index);
     (word >> shift & MASK) as u8
 }
 
 /// Raises a register to at least `value` and returns whether it changed.
-pub(super) fn raise_register(bytes: &mut [u8], index: usize, value: u8) -> bool {
-    if get(bytes, index) >= value {
+pub(super) fn update_register_max(bytes: &mut [u8], index: usize, value: u8) -> bool {
+    if get_register(bytes, index) >= value {
         return false;
     }
     let (word, shift) = word(bytes, index);
@@ -47,9 +47,9 @@ pub(super) fn raise_register(bytes: &mut [u8], index: usize, value: u8) -> bool 
 /// Merges the dense-encoded `bytes` into `registers`, keeping the maximum of each register.
 pub(super) fn merge(bytes: &[u8], registers: &mut [u8; REGISTERS]) {
     let groups = bytes.as_chunks::<GROUP_BYTES>().0.iter();
-    for (group, registers) in groups.zip(registers.as_chunks_mut::<GROUP>().0) {
+    for (group, registers) in groups.zip(registers.as_chunks_mut::<REGISTERS_PER_GROUP>().0) {
         for (index, register) in registers.iter_mut().enumerate() {
-            *register = get(group, index).max(*register);
+            *register = get_register(group, index).max(*register);
         }
     }
 }
@@ -58,7 +58,7 @@ pub(super) fn merge(bytes: &[u8], registers: &mut [u8; REGISTERS]) {
 pub(super) fn histogram(bytes: &[u8]) -> [u32; 64] {
     // Use several histograms, because adjacent registers are often equal and consecutive increments
     // of one counter stall the CPU.
-    let mut counts = [[0; 64]; GROUP];
+    let mut counts = [[0; 64]; REGISTERS_PER_GROUP];
     for &[low, middle, high] in bytes.as_chunks::<GROUP_BYTES>().0 {
         let group = u32::from_le_bytes([low, middle, high, 0]) as usize;
         for (index, counts) in counts.iter_mut().enumerate() {
@@ -69,10 +69,10 @@ pub(super) fn histogram(bytes: &[u8]) -> [u32; 64] {
 }
 
 /// Appends all registers in the dense encoding.
-pub(super) fn write(into: &mut Vec<u8>, registers: &[u8; REGISTERS]) {
+pub(super) fn write_registers(into: &mut Vec<u8>, registers: &[u8; REGISTERS]) {
     let start = into.len();
     into.resize(start + SIZE, 0);
     for (index, value) in registers.iter().enumerate() {
-        raise_register(&mut into[start..], index, *value);
+        update_register_max(&mut into[start..], index, *value);
     }
 }

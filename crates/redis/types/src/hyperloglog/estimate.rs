@@ -9,7 +9,7 @@ const HIGHEST: usize = 64 - REGISTERS.trailing_zeros() as usize + 1;
 const ALPHA: f64 = 0.721_347_520_444_481_7;
 
 /// Estimates the cardinality, where `histogram[value]` is the number of registers holding `value`.
-pub(super) fn estimate(histogram: &[u32; 64]) -> u64 {
+pub(super) fn estimate_cardinality(histogram: &[u32; 64]) -> u64 {
     let registers = REGISTERS as f64;
     let count = |value: usize| f64::from(histogram[value]);
     let mut sum = registers * tau((registers - count(HIGHEST)) / registers);

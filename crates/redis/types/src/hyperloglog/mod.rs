@@ -59,10 +59,10 @@ impl Default for Registers {
 
 impl Registers {
     /// Returns the estimated cardinality.
-    pub fn estimate(&self) -> u64 {
+    pub fn estimate_cardinality(&self) -> u64 {
         let mut histogram = [0; 64];
         self.0.iter().for_each(|value| histogram[usize::from(*value)] += 1);
-        estimate::estimate(&histogram)
+        estimate::estimate_cardinality(&histogram)
     }
 
     /// Returns the register values in index order.
@@ -88,8 +88,8 @@ impl Default for HyperLogLog {
         let mut bytes = vec![0; HEADER];
         bytes[..MAGIC.len()].copy_from_slice(MAGIC);
         bytes[FORM] = SPARSE;
-        sparse::write(&mut bytes, sparse::Run { value: 0, length: REGISTERS });
-        HyperLogLog { bytes, longest: sparse::LONGEST }
+        sparse::write_run(&mut bytes, sparse::Run { value: 0, length: REGISTERS });
+        HyperLogLog { bytes, longest: sparse::DEFAULT_MAX_SPARSE_BYTES }
     }
 }
 
@@ -100,7 +100,7 @@ impl HyperLogLog {
     /// Returns [`HyperLogLogError::OtherString`] if the header is invalid.
     pub fn new(bytes: Vec<u8>) -> Result<HyperLogLog, HyperLogLogError> {
         Header::new(&bytes, bytes.len())?;
-        Ok(HyperLogLog { bytes, longest: sparse::LONGEST })
+        Ok(HyperLogLog { bytes, longest: sparse::DEFAULT_MAX_SPARSE_BYTES })
     }
 
     /// Sets the size in bytes above which an update converts the sparse encoding to the dense one.
@@ -133,13 +133,13 @@ impl HyperLogLog {
     /// Raises a register to at least `value` and returns whether it changed.
     fn raise(&mut self, index: usize, value: u8) -> Result<bool, HyperLogLogError> {
         if !self.is_dense() {
-            match sparse::raise_register(&mut self.bytes, index, value, self.longest)? {
-                sparse::RaiseOutcome::Yes => return Ok(true),
-                sparse::RaiseOutcome::No => return Ok(false),
-                sparse::RaiseOutcome::TooLarge => self.make_dense()?,
+            match sparse::update_register_max(&mut self.bytes, index, value, self.longest)? {
+                sparse::RegisterUpdateOutcome::Yes => return Ok(true),
+                sparse::RegisterUpdateOutcome::No => return Ok(false),
+                sparse::RegisterUpdateOutcome::TooLarge => self.make_dense()?,
             }
         }
-        Ok(dense::raise_register(&mut self.bytes[HEADER..], index, value))
+        Ok(dense::update_register_max(&mut self.bytes[HEADER..], index, value))
     }
 
     /// Converts the registers to the dense encoding.
@@ -153,7 +153,7 @@ impl HyperLogLog {
         let registers = self.registers()?;
         self.bytes.truncate(HEADER);
         self.bytes[FORM] = DENSE;
-        dense::write(&mut self.bytes, &registers.0);
+        dense::write_registers(&mut self.bytes, &registers.0);
         Ok(())
     }
 
@@ -166,13 +166,13 @@ impl HyperLogLog {
     ///
     /// # Errors
     /// Returns [`HyperLogLogError::Corrupt`] if the registers are malformed.
-    pub fn estimate(&self) -> Result<u64, HyperLogLogError> {
+    pub fn estimate_cardinality(&self) -> Result<u64, HyperLogLogError> {
         let cached = Header::new(&self.bytes, self.bytes.len())?.cached_estimate();
         let count = || match self.is_dense() {
             true => Ok(dense::histogram(&self.bytes[HEADER..])),
             false => sparse::histogram(&self.bytes[HEADER..]),
         };
-        cached.map_or_else(|| Ok(estimate::estimate(&count()?)), Ok)
+        cached.map_or_else(|| Ok(estimate::estimate_cardinality(&count()?)), Ok)
     }
 
     /// Decodes all registers.
@@ -190,7 +190,7 @@ impl HyperLogLog {
     ///
     /// # Errors
     /// Returns [`HyperLogLogError::Corrupt`] if the runs are malformed.
-    pub fn runs_as_text(&self) -> Result<Option<String>, HyperLogLogError> {
+    pub fn format_sparse_runs(&self) -> Result<Option<String>, HyperLogLogError> {
         if self.is_dense() {
             return Ok(None);
         }

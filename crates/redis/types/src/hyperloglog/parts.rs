@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use super::dense::{self, GROUP, GROUP_BYTES};
+use super::dense::{self, GROUP_BYTES, REGISTERS_PER_GROUP};
 use super::{DENSE, ESTIMATE, FORM, HEADER, HyperLogLogError, MAGIC, OUTDATED, SPARSE, hash};
 
 #[derive(Clone, Copy, Debug)]
@@ -57,13 +57,13 @@ impl DenseUpdate {
 
     /// Returns the byte range of the string that contains the affected register.
     pub fn byte_range(self) -> Range<usize> {
-        let start = HEADER + self.index / GROUP * GROUP_BYTES;
+        let start = HEADER + self.index / REGISTERS_PER_GROUP * GROUP_BYTES;
         start..start + GROUP_BYTES
     }
 
     /// Applies the update to the slice identified by [`byte_range`](DenseUpdate::byte_range).
     /// Returns whether the register changed.
     pub fn apply(self, bytes: &mut [u8]) -> bool {
-        dense::raise_register(bytes, self.index % GROUP, self.value)
+        dense::update_register_max(bytes, self.index % REGISTERS_PER_GROUP, self.value)
     }
 }

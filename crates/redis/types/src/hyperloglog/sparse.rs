@@ -11,7 +11,7 @@ use std::fmt;
 use super::{HEADER, HyperLogLogError};
 
 /// The default maximum size of a sparse HyperLogLog, in bytes.
-pub(super) const LONGEST: usize = 3000;
+pub(super) const DEFAULT_MAX_SPARSE_BYTES: usize = 3000;
 /// The largest register value that the sparse encoding can represent.
 const HIGHEST_VALUE: u8 = 32;
 /// The longest run of zero registers that can be encoded in one byte.
@@ -38,9 +38,9 @@ impl fmt::Display for Run {
     }
 }
 
-/// The outcome of [`raise_register`].
+/// The outcome of [`update_register_max`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum RaiseOutcome {
+pub(super) enum RegisterUpdateOutcome {
     Yes,
     /// The register already held at least the requested value.
     No,
@@ -91,7 +91,7 @@ pub(super) fn histogram(bytes: &[u8]) -> Result<[u32; 64], HyperLogLogError> {
 }
 
 /// Appends a run unless it is empty. The run must fit in a single opcode.
-pub(super) fn write(into: &mut Vec<u8>, Run { value, length }: Run) {
+pub(super) fn write_run(into: &mut Vec<u8>, Run { value, length }: Run) {
     let Some(more) = length.checked_sub(1) else { return };
     if value > 0 {
         into.push(0x80 | (value - 1) << 2 | more as u8);
@@ -104,14 +104,14 @@ pub(super) fn write(into: &mut Vec<u8>, Run { value, length }: Run) {
 
 /// Raises a register to at least `value`. `bytes` is the whole sparse HyperLogLog, including its
 /// header.
-pub(super) fn raise_register(
+pub(super) fn update_register_max(
     bytes: &mut Vec<u8>,
     index: usize,
     value: u8,
     longest: usize,
-) -> Result<RaiseOutcome, HyperLogLogError> {
+) -> Result<RegisterUpdateOutcome, HyperLogLogError> {
     if value > HIGHEST_VALUE {
-        return Ok(RaiseOutcome::TooLarge);
+        return Ok(RegisterUpdateOutcome::TooLarge);
     }
     // Find the run that contains the register, tracking its offset, the previous run's offset, and
     // its first register index.
@@ -126,18 +126,18 @@ pub(super) fn raise_register(
         (previous, place, start) = (place, place + size, start + run.length);
     };
     if run.value >= value {
-        return Ok(RaiseOutcome::No);
+        return Ok(RegisterUpdateOutcome::No);
     }
     let mut split = Vec::with_capacity(5);
-    write(&mut split, Run { value: run.value, length: index - start });
-    write(&mut split, Run { value, length: 1 });
-    write(&mut split, Run { value: run.value, length: start + run.length - 1 - index });
+    write_run(&mut split, Run { value: run.value, length: index - start });
+    write_run(&mut split, Run { value, length: 1 });
+    write_run(&mut split, Run { value: run.value, length: start + run.length - 1 - index });
     if split.len() > size && bytes.len() + split.len() - size > longest {
-        return Ok(RaiseOutcome::TooLarge);
+        return Ok(RegisterUpdateOutcome::TooLarge);
     }
     drop(bytes.splice(place..place + size, split));
     join(bytes, previous);
-    Ok(RaiseOutcome::Yes)
+    Ok(RegisterUpdateOutcome::Yes)
 }
 
 /// Merges adjacent runs of equal value, examining only the few runs from offset `place` that an
@@ -153,7 +153,7 @@ fn join(bytes: &mut Vec<u8>, mut place: usize) {
                     && run.length + next.length <= LONGEST_VALUES =>
             {
                 let mut joined = Vec::with_capacity(1);
-                write(&mut joined, Run { value: run.value, length: run.length + next.length });
+                write_run(&mut joined, Run { value: run.value, length: run.length + next.length });
                 drop(bytes.splice(place..place + 2, joined));
             }
             _ => place += size,

@@ -32,7 +32,7 @@ fn checksum(bytes: &[u8]) -> u64 {
 fn small_values_have_the_bytes_of_redis() {
     let mut value = HyperLogLog::default();
     assert_eq!(hexadecimal(&value), "48594c4c0100000000000000000000007fff");
-    assert_eq!(value.estimate(), Ok(0));
+    assert_eq!(value.estimate_cardinality(), Ok(0));
     add(&mut value, ["a", "b", "c"]);
     assert_eq!(hexadecimal(&value), "48594c4c01000000000000000000008060f38050b1844bfb80425a");
     add(&mut value, ["hello world", "", "1234567", "12345678", "123456789", "a"]);
@@ -40,7 +40,7 @@ fn small_values_have_the_bytes_of_redis() {
         hexadecimal(&value),
         "48594c4c01000000000000000000008057318449c08043578440688c439e8840fa884852844bfb80425a"
     );
-    assert_eq!(value.estimate(), Ok(8));
+    assert_eq!(value.estimate_cardinality(), Ok(8));
 }
 
 #[test]
@@ -53,7 +53,7 @@ fn large_values_have_the_bytes_of_redis() {
     for (count, length, sum, estimate) in expected {
         let value = of_numbers(count);
         assert_eq!((value.as_bytes().len(), checksum(value.as_bytes())), (length, sum), "{count}");
-        assert_eq!(value.estimate(), Ok(estimate));
+        assert_eq!(value.estimate_cardinality(), Ok(estimate));
         assert_eq!(value.is_dense(), length == 12_304);
     }
 }
@@ -65,7 +65,7 @@ fn both_forms_have_the_same_registers() {
     dense.make_dense().unwrap();
     assert!(dense.is_dense() && !sparse.is_dense());
     assert_eq!(sparse.registers(), dense.registers());
-    assert_eq!(sparse.estimate(), dense.estimate());
+    assert_eq!(sparse.estimate_cardinality(), dense.estimate_cardinality());
     assert_eq!(dense.add(b"0"), Ok(false));
     assert_eq!(dense.add(b"1000"), Ok(true));
 }
@@ -79,7 +79,7 @@ fn merging() {
     let mut registers = Registers::default();
     one.merge_into(&mut registers).unwrap();
     other.merge_into(&mut registers).unwrap();
-    assert_eq!(registers.estimate(), 3);
+    assert_eq!(registers.estimate_cardinality(), 3);
     let mut merged = HyperLogLog::default();
     merged.merge(&registers).unwrap();
     merged.invalidate_estimate();
@@ -91,9 +91,9 @@ fn a_cached_estimate_is_used_until_it_is_outdated() {
     let mut bytes = of_numbers(5).as_bytes().to_vec();
     bytes[8..16].copy_from_slice(&77u64.to_le_bytes());
     let mut value = HyperLogLog::new(bytes).unwrap();
-    assert_eq!(value.estimate(), Ok(77));
+    assert_eq!(value.estimate_cardinality(), Ok(77));
     value.invalidate_estimate();
-    assert_eq!(value.estimate(), Ok(5));
+    assert_eq!(value.estimate_cardinality(), Ok(5));
 }
 
 #[test]

@@ -36,7 +36,7 @@ impl Json {
 
     /// Returns the length of the longest JSON document that can be loaded from an RDB file or a
     /// `RESTORE` payload using at most `memory` bytes.
-    pub fn longest_loadable(memory: u64) -> u64 {
+    pub fn max_loadable_text_length(memory: u64) -> u64 {
         // `read_rdb` needs memory for the input, its normalized text and the encoded value.
         // Subtract a margin, because the reader rounds small reservations up to 1 MiB.
         memory.saturating_sub(2 << 20) / (TEXT_OF_JSON_BYTE as u64 + 2)

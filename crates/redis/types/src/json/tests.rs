@@ -74,7 +74,8 @@ fn malformed_cbor_is_refused() {
 #[test]
 fn the_longest_loadable_document_is_read_within_its_memory() {
     for memory in [3 << 20, 5 << 20, 9 << 20] {
-        let text = format!("\"{}\"", "x".repeat(Json::longest_loadable(memory) as usize - 2));
+        let text =
+            format!("\"{}\"", "x".repeat(Json::max_loadable_text_length(memory) as usize - 2));
         let value = ModuleValue::new(ModuleType::of::<Json>(), text.into(), Vec::new()).unwrap();
         let payload = crate::rdb::encode(&Object::Module(value));
         let mut taken = 0;

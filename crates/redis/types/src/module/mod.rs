@@ -23,7 +23,9 @@ use aryavarth_resp::Command;
 
 pub use self::body::{BodyChunkCache, Chunk, ModuleBody};
 pub use self::patch::{ChunkPatch, PATCH_OFFSET};
-pub use self::stored::{CHUNK, CHUNKS, LONGEST_INLINE, MAX_BODY, ModuleValue, ModuleValueHeader};
+pub use self::stored::{
+    CHUNK, CHUNKS, MAX_BODY, MAX_INLINE_BODY_LENGTH, ModuleValue, ModuleValueHeader,
+};
 pub(crate) use self::stored::{chunk_start, copy_chunk, split_body_into_chunks};
 use crate::rdb::{ModuleField, ModuleReader};
 use crate::types::TypeInfo;
@@ -62,7 +64,7 @@ pub trait DataType: Sized {
     /// Redis.
     fn read_rdb(reader: &mut ModuleReader<'_, '_>) -> Option<Self> {
         let value = Self::decode(&reader.read_string()?)?;
-        reader.read_into_body()?;
+        reader.read_string_into_body()?;
         (reader.version() == Self::RDB_VERSION).then_some(value)
     }
 

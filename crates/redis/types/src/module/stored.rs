@@ -14,7 +14,7 @@ use aryavarth_resp::{Command, cmd};
 use super::patch::{ChunkPatch, PATCH_OFFSET};
 use crate::elements::{
     CollectionId, CollectionPart, Element, ElementRef, ElementSink, ElementSplitStatus,
-    PrimaryPartRange, position_from_suffix, position_suffix, root,
+    PrimaryPartRange, decode_position_suffix, encode_position_suffix, root,
 };
 use crate::packing::{read_length, write_varint};
 use crate::rdb::{self, ModuleField};
@@ -24,7 +24,7 @@ use crate::types::ModuleType;
 pub const CHUNK: usize = 512;
 pub const CHUNKS: PrimaryPartRange = PrimaryPartRange::only(CollectionPart::Body);
 /// A body of up to this many bytes is always stored inline in its key's record.
-pub const LONGEST_INLINE: usize = 700;
+pub const MAX_INLINE_BODY_LENGTH: usize = 700;
 /// Maximum body length in bytes, chosen so that a packed value and its `DUMP` payload stay below
 /// 512 MiB.
 pub const MAX_BODY: usize = 511 << 20;
@@ -90,14 +90,16 @@ impl<'a> ModuleValueHeader<'a> {
 
     /// Assembles the packed value from its body chunks. Returns `None` if a chunk is malformed.
     pub fn pack_from_chunks(self, mut chunks: impl Iterator<Item = Element>) -> Option<Vec<u8>> {
-        self.pack(|body| chunks.try_for_each(|it| copy_chunk(it.borrowed(), 0, body)).ok_or(()))
-            .ok()
+        self.pack(|body| {
+            chunks.try_for_each(|it| copy_chunk(it.as_element_ref(), 0, body)).ok_or(())
+        })
+        .ok()
     }
 
     /// Returns whether to send this value as [commands](ModuleValueHeader::restore_commands) that
     /// each load one chunk. The type must support them, and `chunks` such commands must be smaller
     /// than the whole value.
-    pub fn prefers_chunk_commands(self, key: &[u8], chunks: u64) -> bool {
+    pub fn should_restore_in_chunks(self, key: &[u8], chunks: u64) -> bool {
         let length = chunks.saturating_mul((CHUNK + key.len() + COMMAND_OVERHEAD) as u64);
         self.module_type.functions().loader.is_some() && length < self.body_length as u64
     }
@@ -106,20 +108,23 @@ impl<'a> ModuleValueHeader<'a> {
     /// order. Returns `None` if the type has no loader or the value is malformed.
     pub fn restore_commands(self, key: &[u8], chunks: &[Element]) -> Option<Vec<Command>> {
         let loader = self.module_type.functions().loader.filter(|_| self.is_valid())?;
-        let starts = chunks.iter().map(|it| chunk_start(it.borrowed()));
+        let starts = chunks.iter().map(|it| chunk_start(it.as_element_ref()));
         let starts = starts.collect::<Option<Vec<usize>>>()?;
         let mut commands = vec![cmd("DEL").arg(key), (loader.create)(key, self.state)];
-        for field in rdb::module::fields(self) {
+        for field in rdb::module::rdb_fields(self) {
             let ModuleField::Body(range) = field else { continue };
             // Search per field, because one chunk may overlap several fields.
             let first = starts.partition_point(|start| *start + CHUNK <= range.start);
             let end = starts.partition_point(|start| *start < range.end);
-            let have_same_start =
-                |a: &Element, b: &Element| chunk_start(a.borrowed()) == chunk_start(b.borrowed());
+            let have_same_start = |a: &Element, b: &Element| {
+                chunk_start(a.as_element_ref()) == chunk_start(b.as_element_ref())
+            };
             for patched in chunks.get(first..end)?.chunk_by(have_same_start) {
-                let start = chunk_start(patched[0].borrowed())?;
+                let start = chunk_start(patched[0].as_element_ref())?;
                 let mut bytes = [0; CHUNK];
-                patched.iter().try_for_each(|it| copy_chunk(it.borrowed(), start, &mut bytes))?;
+                patched
+                    .iter()
+                    .try_for_each(|it| copy_chunk(it.as_element_ref(), start, &mut bytes))?;
                 let from = start.max(range.start);
                 let to = (start + CHUNK).min(range.end);
                 commands.push((loader.fill)(key, from, &bytes[from - start..to - start]));
@@ -167,11 +172,12 @@ impl ModuleValue {
 
 /// Calls `put` for each non-zero chunk of `body`, unless the body is short enough to stay inline.
 pub(crate) fn split_body_into_chunks(body: &[u8], put: &mut ElementSink<'_>) -> ElementSplitStatus {
-    if body.len() <= LONGEST_INLINE {
+    if body.len() <= MAX_INLINE_BODY_LENGTH {
         return ElementSplitStatus::No;
     }
-    nonzero_chunks(body)
-        .for_each(|(at, chunk)| put(CollectionPart::Body, &position_suffix(at as u64), &chunk));
+    nonzero_chunks(body).for_each(|(at, chunk)| {
+        put(CollectionPart::Body, &encode_position_suffix(at as u64), &chunk)
+    });
     ElementSplitStatus::Yes
 }
 
@@ -188,7 +194,7 @@ pub(super) fn nonzero_chunks(body: &[u8]) -> impl Iterator<Item = (usize, [u8; C
 /// Returns the body offset of the chunk that this element stores or patches, or `None` if the
 /// element is malformed.
 pub(crate) fn chunk_start(chunk: ElementRef<'_>) -> Option<usize> {
-    let start = usize::try_from(position_from_suffix(chunk.suffix())?).ok()?;
+    let start = usize::try_from(decode_position_suffix(chunk.suffix())?).ok()?;
     let is_valid = match start % CHUNK {
         0 => chunk.value.len() == CHUNK,
         PATCH_OFFSET => ChunkPatch::decode(chunk.value).is_some(),

@@ -59,9 +59,9 @@ fn a_row_is_enough_to_store_and_to_dump_a_value() {
     let (tag, packed) = types::pack(object.clone()).unwrap();
     assert_eq!((tag.number(), &packed[..]), (7, &b"\xff\x02\x02\0\0\x0012"[..]));
     assert_eq!(ValueType::from_record(tag, &packed).map(ValueType::name), Some("canvas---"));
-    assert_eq!(types::encoding(tag, &packed), Some("raw"));
+    assert_eq!(types::encoding_name(tag, &packed), Some("raw"));
     assert_eq!(types::unpack(tag, &packed).as_ref(), Some(&object));
-    let is_valid = |bytes: &[u8]| types::validate_stored(tag, bytes.to_vec()).is_ok();
+    let is_valid = |bytes: &[u8]| types::validate_stored_value(tag, bytes.to_vec()).is_ok();
     assert!(is_valid(&packed));
     assert!((0..packed.len()).all(|length| !is_valid(&packed[..length])));
     assert!(!is_valid(b"\xff\x02\x03\0\0\x0012"), "the lengths differ");
@@ -84,12 +84,12 @@ fn zeros_take_no_chunks_but_count_for_maxmemory() {
     let root = division.unwrap().encode_root(id);
     let root_tag = ValueType::from_record(tag, &root).unwrap().root_tag();
     assert_eq!((chunks.len(), CollectionId::from_record(root_tag, &root)), (2, Some(id)));
-    assert!(chunks.iter().all(|chunk| chunk.borrowed().is_valid()));
+    assert!(chunks.iter().all(|chunk| chunk.as_element_ref().is_valid()));
     assert_eq!(
         footprint::key_footprint(b"k", root_tag, MeasuredValue::from_bytes(&root)),
         17 + 4 + 9002
     );
-    let copy = id.in_slot_of(b"other").root_copied_from(&root);
+    let copy = id.with_key_slot(b"other").rewrite_root_id(&root);
     assert_eq!(
         ModuleValueHeader::from_root(&copy).unwrap().pack_from_chunks(chunks.into_iter()),
         Some(packed)

@@ -9,7 +9,7 @@ pub(super) fn checksum(bytes: &[u8]) -> u64 {
 }
 
 /// Updates the running checksum `sum` with `bytes`.
-pub(super) fn extend(sum: u64, bytes: &[u8]) -> u64 {
+pub(super) fn update_checksum(sum: u64, bytes: &[u8]) -> u64 {
     // Reverse the bits, because the library reflects its initial value and `sum` is already
     // reflected.
     let mut digest = CRC.digest_with_initial(sum.reverse_bits());
@@ -32,7 +32,7 @@ mod tests {
         let bytes: Vec<u8> = (0..100).map(|place| (place * 37) as u8).collect();
         for length in 0..bytes.len() {
             let (first, rest) = bytes.split_at(length);
-            assert_eq!(extend(checksum(first), rest), checksum(&bytes));
+            assert_eq!(update_checksum(checksum(first), rest), checksum(&bytes));
         }
     }
 }

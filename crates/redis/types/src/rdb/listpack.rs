@@ -10,7 +10,7 @@ pub(super) fn for_each_item(bytes: &[u8], take: &mut PackedItemSink<'_>) -> Opti
     if !listpack::is_valid(bytes) {
         return None;
     }
-    Items::of(bytes).try_for_each(take)
+    Items::from_listpack(bytes).try_for_each(take)
 }
 
 #[cfg(test)]
@@ -19,7 +19,7 @@ mod tests {
 
     use super::*;
     use crate::listpack::Item;
-    use crate::rdb::read::unpack_all;
+    use crate::rdb::read::unpack_items;
 
     /// The count stored in a listpack header when the number of items does not fit in 16 bits.
     const UNCOUNTED: u16 = u16::MAX;
@@ -35,9 +35,12 @@ mod tests {
         let strings: Vec<Vec<u8>> = strings.map(|length| vec![b'x'; length]).to_vec();
         let numbers = numbers.into_iter().map(Item::Integer);
         let expected = numbers.chain(strings.iter().map(|value| Item::Text(value)));
-        let mut packed = listpack::empty();
+        let mut packed = listpack::new_empty();
         listpack::append(&mut packed, expected.clone());
-        assert_eq!(unpack_all(&packed, for_each_item), Some(expected.map(Item::to_vec).collect()));
+        assert_eq!(
+            unpack_items(&packed, for_each_item),
+            Some(expected.map(Item::to_vec).collect())
+        );
     }
 
     proptest! {
@@ -46,7 +49,7 @@ mod tests {
             let length = bytes.len() as u32;
             bytes[..4].copy_from_slice(&length.to_le_bytes());
             bytes[4..6].copy_from_slice(&UNCOUNTED.to_le_bytes());
-            let _ = unpack_all(&bytes, for_each_item);
+            let _ = unpack_items(&bytes, for_each_item);
         }
     }
 }

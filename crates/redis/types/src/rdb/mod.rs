@@ -46,13 +46,13 @@ pub use object::{
     Consumer, ConsumerGroup, EntryId, HashField, Object, PendingEntry, Stream, StreamEntries,
     StreamEntry,
 };
-pub use string::TakeMemory;
+pub use string::ReserveMemoryFn;
 pub use write::{
-    Format, encode, encode_for, encode_for_valkey, encode_lossless, encode_string,
-    stream_for_redis_6,
+    Format, convert_stream_to_redis_6, encode, encode_for_valkey, encode_lossless, encode_string,
+    encode_with_format,
 };
 
-use read::Dialect;
+use read::RdbDialect;
 use string::Reader;
 
 use crate::validity;
@@ -96,7 +96,7 @@ pub fn decode(payload: &[u8], longest: usize) -> Result<Object, DumpError> {
 pub fn decode_with_memory_accounting<'a>(
     payload: &'a [u8],
     longest: usize,
-    take_memory: &'a mut TakeMemory<'a>,
+    take_memory: &'a mut ReserveMemoryFn<'a>,
 ) -> Result<Object, DumpError> {
     value(verify(payload)?, |value| Reader::with_memory_accounting(value, longest, take_memory))
 }
@@ -116,7 +116,7 @@ pub fn is_module_payload(payload: &[u8]) -> bool {
 
 /// Returns whether a `DUMP` payload written by this server contains a stream with idempotent
 /// producers.
-pub fn has_producers(payload: &[u8]) -> bool {
+pub fn has_idempotent_producers(payload: &[u8]) -> bool {
     payload.first() == Some(&read::kind::STREAM_4)
 }
 
@@ -126,7 +126,7 @@ fn value<'a>(
 ) -> Result<Object, DumpError> {
     let (number, value) = body.split_first().ok_or(DumpError::Format)?;
     let kind =
-        Dialect::from_version(version).internal_type_code(*number).ok_or(DumpError::Format)?;
+        RdbDialect::from_version(version).internal_type_code(*number).ok_or(DumpError::Format)?;
     let mut reader = reader(value);
     // Report an unparsable module value as unsupported, because only the module that wrote it can
     // tell whether it is malformed.
@@ -135,16 +135,16 @@ fn value<'a>(
     let object =
         read::read_object(kind, &mut reader).ok_or_else(|| match reader.ran_out_of_memory() {
             true => DumpError::Memory,
-            false if may_be_unknown || reader.is_too_long() => DumpError::Unsupported,
+            false if may_be_unknown || reader.exceeded_length_limit() => DumpError::Unsupported,
             false => DumpError::Format,
         })?;
-    validity::check(&object).map_or(Err(DumpError::Format), |()| Ok(object))
+    validity::validate_object(&object).map_or(Err(DumpError::Format), |()| Ok(object))
 }
 
 /// Verifies a payload's version and checksum, and returns its body and version.
 fn verify(payload: &[u8]) -> Result<(&[u8], u16), DumpError> {
     match open(payload)? {
-        opened @ (_, ..=NEWEST_VERSION | Dialect::VALKEY_9) => Ok(opened),
+        opened @ (_, ..=NEWEST_VERSION | RdbDialect::VALKEY_9) => Ok(opened),
         _ => Err(DumpError::VersionOrChecksum),
     }
 }

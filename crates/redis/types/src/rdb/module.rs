@@ -19,7 +19,7 @@ pub(super) const FLOAT: u64 = 3;
 pub(super) const DOUBLE: u64 = 4;
 pub(super) const STRING: u64 = 5;
 /// An internal field type for a string that was moved to a temporary file. The string's length
-/// follows it. Only [`read_spooled`] accepts this type, which is invalid in real files and
+/// follows it. Only [`read_spooled_value`] accepts this type, which is invalid in real files and
 /// payloads.
 pub(super) const SPOOLED: u64 = 63;
 
@@ -52,7 +52,7 @@ pub struct ModuleReader<'r, 'a> {
 
 impl<'r, 'a> ModuleReader<'r, 'a> {
     pub(super) fn new(id: u64, reader: &'r mut Reader<'a>) -> ModuleReader<'r, 'a> {
-        ModuleReader { reader, version: version(id), body: Vec::new(), spooled: None }
+        ModuleReader { reader, version: encoding_version(id), body: Vec::new(), spooled: None }
     }
 
     /// Returns the encoding version with which the value was written.
@@ -79,7 +79,7 @@ impl<'r, 'a> ModuleReader<'r, 'a> {
     }
 
     /// Reads a string field, appends it to the value's body, and returns its length.
-    pub fn read_into_body(&mut self) -> Option<usize> {
+    pub fn read_string_into_body(&mut self) -> Option<usize> {
         let bytes = match (self.reader.read_length()?, &mut self.spooled) {
             (STRING, _) => self.reader.read_string()?,
             (SPOOLED, Some(total)) => {
@@ -128,7 +128,7 @@ pub(super) fn module_type_name(id: u64) -> String {
     (0..NAME_LENGTH).rev().map(|place| char::from(letter(place))).collect()
 }
 
-pub(super) fn version(id: u64) -> u16 {
+pub(super) fn encoding_version(id: u64) -> u16 {
     (id % (1 << VERSION_BITS)) as u16
 }
 
@@ -150,7 +150,10 @@ pub(super) fn read(id: u64, reader: &mut Reader<'_>) -> Option<ModuleValue> {
 /// Reads a module value whose trailing strings were moved to a temporary file (see [`SPOOLED`]).
 /// Returns the validated state, the body bytes that precede those strings, and the total body
 /// length.
-pub(super) fn read_spooled(id: u64, reader: &mut Reader<'_>) -> Option<(Vec<u8>, Vec<u8>, usize)> {
+pub(super) fn read_spooled_value(
+    id: u64,
+    reader: &mut Reader<'_>,
+) -> Option<(Vec<u8>, Vec<u8>, usize)> {
     let module_type = find_module_type(id)?;
     let mut fields = ModuleReader { spooled: Some(0), ..ModuleReader::new(id, reader) };
     let state = (module_type.functions().read_rdb)(&mut fields)?;
@@ -162,7 +165,7 @@ pub(super) fn read_spooled(id: u64, reader: &mut Reader<'_>) -> Option<(Vec<u8>,
 
 /// Returns the RDB fields of a module value, whose header must be
 /// [valid](ModuleValueHeader::is_valid).
-pub(crate) fn fields(header: ModuleValueHeader<'_>) -> Vec<ModuleField> {
+pub(crate) fn rdb_fields(header: ModuleValueHeader<'_>) -> Vec<ModuleField> {
     (header.module_type.functions().write_rdb)(header.state).expect("the state is valid")
 }
 
@@ -174,7 +177,7 @@ pub(super) fn write<E>(
     mut append: impl FnMut(Range<usize>, &mut Vec<u8>) -> Result<(), E>,
 ) -> Result<(), E> {
     write_length(out, header.module_type.functions().rdb_id);
-    for field in fields(header) {
+    for field in rdb_fields(header) {
         match field {
             ModuleField::Unsigned(number) => {
                 write_length(out, UNSIGNED);

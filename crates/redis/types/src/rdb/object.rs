@@ -33,8 +33,8 @@ impl Object {
 
     /// Returns whether this is a stream with idempotent producers, which releases before Redis 8.6
     /// cannot store.
-    pub fn has_producers(&self) -> bool {
-        matches!(self, Object::Stream(stream) if stream.has_producers())
+    pub fn has_idempotent_producers(&self) -> bool {
+        matches!(self, Object::Stream(stream) if stream.has_idempotent_producers())
     }
 
     /// Removes the idempotent producer messages that have expired by the wall-clock time `now`.
@@ -88,8 +88,8 @@ pub struct Stream {
 }
 
 impl Stream {
-    /// Returns whether the stream has idempotent producers. See [`Object::has_producers`].
-    pub fn has_producers(&self) -> bool {
+    /// Returns whether the stream has idempotent producers. See [`Object::has_idempotent_producers`].
+    pub fn has_idempotent_producers(&self) -> bool {
         self.producers.as_ref().is_some_and(|producers| producers.has_non_default_state())
     }
 }

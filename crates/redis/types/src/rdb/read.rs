@@ -14,7 +14,7 @@ pub(super) mod kind {
     pub const LIST: u8 = 1;
     pub const SET: u8 = 2;
     /// A sorted set whose scores are stored as text.
-    pub const SORTED_SET_OF_TEXT: u8 = 3;
+    pub const SORTED_SET_TEXT_SCORES: u8 = 3;
     pub const HASH: u8 = 4;
     pub const SORTED_SET: u8 = 5;
     pub const MODULE: u8 = 7;
@@ -43,32 +43,32 @@ pub(super) mod kind {
     pub const STREAM_5: u8 = 27;
     /// An internal code for Valkey 9's hash with expiring fields, which is type 22 in Valkey's own
     /// files.
-    pub const HASH_OF_VALKEY: u8 = 128;
+    pub const VALKEY_EXPIRING_HASH: u8 = 128;
 }
 
 /// The program that wrote the value. Redis and Valkey use some type numbers differently.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Dialect {
+pub(super) enum RdbDialect {
     Redis,
     /// Valkey 9 or later. Earlier Valkey releases use the Redis 7.2 format.
     Valkey,
 }
 
-impl Dialect {
+impl RdbDialect {
     /// The first Valkey-specific RDB version.
     pub(super) const VALKEY_9: u16 = 80;
 
-    pub(super) fn from_version(version: u16) -> Dialect {
-        if version < Dialect::VALKEY_9 { Dialect::Redis } else { Dialect::Valkey }
+    pub(super) fn from_version(version: u16) -> RdbDialect {
+        if version < RdbDialect::VALKEY_9 { RdbDialect::Redis } else { RdbDialect::Valkey }
     }
 
     /// Maps a type byte in this dialect to the internal type code, or returns `None` if the dialect
     /// does not use it.
     pub(super) fn internal_type_code(self, number: u8) -> Option<u8> {
         match (self, number) {
-            (Dialect::Redis, kind::HASH_OF_VALKEY) => None,
-            (Dialect::Valkey, kind::EXPIRING_HASH_OLD) => Some(kind::HASH_OF_VALKEY),
-            (Dialect::Valkey, kind::EXPIRING_HASH_LISTPACK_OLD..) => None,
+            (RdbDialect::Redis, kind::VALKEY_EXPIRING_HASH) => None,
+            (RdbDialect::Valkey, kind::EXPIRING_HASH_OLD) => Some(kind::VALKEY_EXPIRING_HASH),
+            (RdbDialect::Valkey, kind::EXPIRING_HASH_LISTPACK_OLD..) => None,
             _ => Some(number),
         }
     }
@@ -99,7 +99,7 @@ pub(super) fn read_object(number: u8, reader: &mut Reader<'_>) -> Option<Object>
         kind::SORTED_SET => {
             sorted_set(reader, |reader| reader.read_array().map(f64::from_le_bytes))?
         }
-        kind::SORTED_SET_OF_TEXT => sorted_set(reader, score_of_text)?,
+        kind::SORTED_SET_TEXT_SCORES => sorted_set(reader, score_of_text)?,
         kind::SORTED_SET_ZIPLIST => {
             packed_sorted_set(packed(reader, ziplist::for_each_ziplist_element)?)?
         }
@@ -124,7 +124,7 @@ pub(super) fn read_object(number: u8, reader: &mut Reader<'_>) -> Option<Object>
             expiring_hash(reader)?
         }
         kind::MODULE => Object::Module(module::read(reader.read_length()?, reader)?),
-        kind::HASH_OF_VALKEY => hash_of_valkey(reader)?,
+        kind::VALKEY_EXPIRING_HASH => hash_of_valkey(reader)?,
         other => Object::Stream(stream::read(reader, StreamLayout::from_rdb_type(other)?)?),
     })
 }
@@ -159,7 +159,7 @@ fn packed(reader: &mut Reader<'_>, unpack: Unpack) -> Option<Vec<Vec<u8>>> {
 }
 
 #[cfg(test)]
-pub(super) fn unpack_all(bytes: &[u8], unpack: Unpack) -> Option<Vec<Vec<u8>>> {
+pub(super) fn unpack_items(bytes: &[u8], unpack: Unpack) -> Option<Vec<Vec<u8>>> {
     let mut found = Vec::new();
     unpack(bytes, &mut |item| {
         found.push(item.to_vec());
@@ -198,7 +198,7 @@ fn score_of_text(reader: &mut Reader<'_>) -> Option<f64> {
         255 => Some(f64::NEG_INFINITY),
         254 => Some(f64::INFINITY),
         253 => Some(f64::NAN),
-        length => parse_score(reader.take(length.into())?),
+        length => parse_score(reader.read_bytes(length.into())?),
     }
 }
 

@@ -19,7 +19,7 @@
 use super::object::{Consumer, ConsumerGroup, EntryId, PendingEntry, Stream, StreamEntries};
 use super::read::kind;
 use super::string::{Reader, write_length, write_string};
-use crate::stream::{IdempotentMessage, IdempotentProducers, Retention, StreamId};
+use crate::stream::{IdempotentMessage, IdempotentProducers, MessageRetention, StreamId};
 
 /// The version of the RDB stream encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -59,7 +59,7 @@ enum List {
 
 pub(super) fn read(reader: &mut Reader<'_>, layout: StreamLayout) -> Option<Stream> {
     let entries = read_nodes(reader)?;
-    let (stream, length) = read_state(reader, layout, entries)?;
+    let (stream, length) = read_metadata(reader, layout, entries)?;
     (stream.entries.len() as u64 == length).then_some(stream)
 }
 
@@ -75,7 +75,7 @@ pub(super) fn read_nodes(reader: &mut Reader<'_>) -> Option<StreamEntries> {
 
 /// Reads the stream metadata that follows the nodes. Returns the stream and its declared entry
 /// count. `entries` must contain at least the stream's first entries.
-pub(super) fn read_state(
+pub(super) fn read_metadata(
     reader: &mut Reader<'_>,
     layout: StreamLayout,
     entries: StreamEntries,
@@ -102,7 +102,7 @@ pub(super) fn read_state(
 }
 
 fn read_producers(reader: &mut Reader<'_>) -> Option<IdempotentProducers> {
-    let retention = Retention::new(reader.read_length()?, reader.read_length()?)?;
+    let retention = MessageRetention::new(reader.read_length()?, reader.read_length()?)?;
     let mut producers = IdempotentProducers { retention, ..IdempotentProducers::default() };
     for _ in 0..reader.read_count()? {
         let producer = reader.read_string()?.into_owned();
@@ -162,7 +162,7 @@ fn group(reader: &mut Reader<'_>, stream: &Stream, layout: StreamLayout) -> Opti
     };
     let mut pending = Vec::new();
     for _ in 0..reader.read_count()? {
-        let id = node_id(reader.take(16)?)?;
+        let id = node_id(reader.read_bytes(16)?)?;
         let delivered_at = reader.read_u64()?;
         let deliveries = reader.read_length()?;
         pending.push((id, delivered_at, deliveries, None));
@@ -173,7 +173,7 @@ fn group(reader: &mut Reader<'_>, stream: &Stream, layout: StreamLayout) -> Opti
     let mut assign = |reader: &mut Reader<'_>, consumer: usize, list: List| {
         let count = reader.read_count()?;
         for number in 0..count {
-            let id = node_id(reader.take(16)?)?;
+            let id = node_id(reader.read_bytes(16)?)?;
             let place = pending.binary_search_by_key(&id, |entry| entry.0).ok()?;
             // Reject an entry that is assigned to two consumers.
             if pending[place].3.replace(consumer).is_some() {
@@ -239,7 +239,7 @@ pub(super) fn write_nodes(entries: &StreamEntries, out: &mut Vec<u8>) {
 
 /// Writes the stream metadata that follows the nodes. `layout` must be that of Redis 8.6 or
 /// earlier.
-pub(super) fn write_state(
+pub(super) fn write_metadata(
     stream: &Stream,
     (length, first_id): (u64, Option<EntryId>),
     layout: StreamLayout,

@@ -63,13 +63,13 @@ const PORTION: usize = 1 << 20;
 
 /// A callback that reserves the given number of bytes before a reader allocates them. It returns
 /// `false` if the memory is unavailable.
-pub type TakeMemory<'t> = dyn FnMut(usize) -> bool + 't;
+pub type ReserveMemoryFn<'t> = dyn FnMut(usize) -> bool + 't;
 
 /// Reads a payload. Each method returns `None` if the bytes are malformed.
 pub(super) struct Reader<'a> {
     rest: &'a [u8],
     /// The callback that reserves memory, or `None` if memory is unlimited.
-    take_memory: Option<&'a mut TakeMemory<'a>>,
+    take_memory: Option<&'a mut ReserveMemoryFn<'a>>,
     /// Bytes of memory that have been reserved but not used yet.
     memory: usize,
     /// Whether a memory reservation has been denied.
@@ -98,7 +98,7 @@ impl<'a> Reader<'a> {
     pub(super) fn with_memory_accounting(
         bytes: &'a [u8],
         longest: usize,
-        take_memory: &'a mut TakeMemory<'a>,
+        take_memory: &'a mut ReserveMemoryFn<'a>,
     ) -> Reader<'a> {
         let take_memory = Some(take_memory);
         Reader { take_memory, memory: 0, ..Reader::new(bytes, longest) }
@@ -128,7 +128,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns whether decoding failed because the strings exceeded the length limit.
-    pub(super) fn is_too_long(&self) -> bool {
+    pub(super) fn exceeded_length_limit(&self) -> bool {
         self.is_too_long
     }
 
@@ -136,7 +136,7 @@ impl<'a> Reader<'a> {
         self.rest
     }
 
-    pub(super) fn take(&mut self, length: usize) -> Option<&'a [u8]> {
+    pub(super) fn read_bytes(&mut self, length: usize) -> Option<&'a [u8]> {
         let (taken, rest) = self.rest.split_at_checked(length)?;
         self.rest = rest;
         Some(taken)
@@ -186,7 +186,7 @@ impl<'a> Reader<'a> {
                 self.read_byte()?;
                 let packed = usize::try_from(self.read_length()?).ok()?;
                 let length = usize::try_from(self.read_length()?).ok()?;
-                let packed = self.take(packed)?;
+                let packed = self.read_bytes(packed)?;
                 if length > self.left {
                     self.is_too_long = length <= lzf::max_decompressed_length(packed);
                     return None;
@@ -198,7 +198,7 @@ impl<'a> Reader<'a> {
             }
             _ => {
                 let length = usize::try_from(self.read_length()?).ok()?;
-                Cow::Borrowed(self.take(length)?)
+                Cow::Borrowed(self.read_bytes(length)?)
             }
         };
         self.is_too_long = value.len() > self.left;

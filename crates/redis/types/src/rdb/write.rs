@@ -3,7 +3,7 @@
 use std::convert::Infallible;
 
 use super::object::{EntryId, HashField, Object, Stream};
-use super::read::{Dialect, kind};
+use super::read::{RdbDialect, kind};
 use super::stream::StreamLayout;
 use super::string::{write_length, write_string};
 use super::{decode, module, seal, stream};
@@ -35,7 +35,7 @@ pub enum Format {
 }
 
 impl Format {
-    pub fn has_field_deadlines(self) -> bool {
+    pub fn supports_field_expiry(self) -> bool {
         matches!(self, Format::Redis7_4 | Format::Redis8_6 | Format::Valkey9)
     }
 
@@ -61,21 +61,25 @@ pub fn encode_string(value: &[u8]) -> Vec<u8> {
 
 /// Serializes a value as a `DUMP` payload, using the oldest encoding that can represent it.
 pub fn encode(object: &Object) -> Vec<u8> {
-    encode_for(object, Format::Redis8_6)
+    encode_with_format(object, Format::Redis8_6)
 }
 
 /// Like [`encode`], but encodes hash field deadlines for Valkey 9. A stream with idempotent
 /// producers keeps its Redis encoding, so Valkey rejects it instead of losing data.
 pub fn encode_for_valkey(object: &Object) -> Vec<u8> {
-    if object.has_producers() { encode(object) } else { encode_for(object, Format::Valkey9) }
+    if object.has_idempotent_producers() {
+        encode(object)
+    } else {
+        encode_with_format(object, Format::Valkey9)
+    }
 }
 
 /// Serializes a value in `format`, dropping anything that the format cannot represent.
-pub fn encode_for(object: &Object, format: Format) -> Vec<u8> {
+pub fn encode_with_format(object: &Object, format: Format) -> Vec<u8> {
     let outline = RdbValueSummary::from_object(object, format);
     let (kind, version) = outline.rdb_type_and_version();
     let mut out = vec![kind];
-    outline.write_whole(object, &mut out);
+    outline.write_value(object, &mut out);
     seal(out, version)
 }
 
@@ -83,14 +87,14 @@ pub fn encode_for(object: &Object, format: Format) -> Vec<u8> {
 /// consumer's last active time.
 pub fn encode_lossless(object: &Object) -> Vec<u8> {
     let stream = match object {
-        Object::Stream(stream) if !stream.has_producers() => stream,
+        Object::Stream(stream) if !stream.has_idempotent_producers() => stream,
         _ => return encode(object),
     };
     let mut out = vec![kind::STREAM_3];
     let entries = &stream.entries;
     write_length(&mut out, entries.nodes().len() as u64);
     stream::write_nodes(entries, &mut out);
-    stream::write_state(
+    stream::write_metadata(
         stream,
         (entries.len() as u64, entries.first_id()),
         StreamLayout::Third,
@@ -101,9 +105,9 @@ pub fn encode_lossless(object: &Object) -> Vec<u8> {
 
 /// Converts a stream payload produced by [`encode`] to the encoding of Redis 5 and 6. Returns
 /// `None` for other types.
-pub fn stream_for_redis_6(payload: &[u8]) -> Option<Vec<u8>> {
+pub fn convert_stream_to_redis_6(payload: &[u8]) -> Option<Vec<u8>> {
     payload.first().filter(|kind| **kind == kind::STREAM_2)?;
-    Some(encode_for(&decode(payload, usize::MAX).ok()?, Format::Redis6))
+    Some(encode_with_format(&decode(payload, usize::MAX).ok()?, Format::Redis6))
 }
 
 /// The counts and other properties of a value that must be known before its elements can be
@@ -161,7 +165,7 @@ impl RdbValueSummary {
                 fields.len()
             }
             Object::Stream(stream) => {
-                self.has_producers |= stream.has_producers();
+                self.has_producers |= stream.has_idempotent_producers();
                 self.entries += stream.entries.len() as u64;
                 self.first_id = self.first_id.or_else(|| stream.entries.first_id());
                 stream.entries.nodes().len()
@@ -182,7 +186,7 @@ impl RdbValueSummary {
             }
             // Valkey uses this type number for its own encoding of expiring hashes.
             (ValueType::Hash, Format::Valkey9, Some(_)) => {
-                (kind::EXPIRING_HASH_OLD, Dialect::VALKEY_9)
+                (kind::EXPIRING_HASH_OLD, RdbDialect::VALKEY_9)
             }
             (ValueType::Hash, ..) => (kind::HASH, VERSION_2_6),
             (ValueType::Stream, Format::Redis6, _) => (kind::STREAM_1, VERSION_5_0),
@@ -195,19 +199,19 @@ impl RdbValueSummary {
     }
 
     /// Writes a value that is entirely in memory.
-    pub fn write_whole(&self, object: &Object, out: &mut Vec<u8>) {
+    pub fn write_value(&self, object: &Object, out: &mut Vec<u8>) {
         match object {
             Object::String(bytes) => return write_string(out, bytes),
             Object::Module(_) => {}
-            _ => self.write_start(out),
+            _ => self.write_header(out),
         }
-        self.write_piece(object, out);
+        self.write_chunk(object, out);
         if let Object::Stream(stream) = object {
-            self.write_stream_state(stream, out);
+            self.write_stream_metadata(stream, out);
         }
     }
 
-    pub fn write_start(&self, out: &mut Vec<u8>) {
+    pub fn write_header(&self, out: &mut Vec<u8>) {
         if let (Format::Redis7_4 | Format::Redis8_6, Some(first)) =
             (self.format, self.first_deadline)
         {
@@ -216,7 +220,7 @@ impl RdbValueSummary {
         write_length(out, self.count);
     }
 
-    pub fn write_piece(&self, piece: &Object, out: &mut Vec<u8>) {
+    pub fn write_chunk(&self, piece: &Object, out: &mut Vec<u8>) {
         match piece {
             Object::String(bytes) => out.extend_from_slice(bytes),
             Object::List(strings) | Object::Set(strings) => {
@@ -243,13 +247,13 @@ impl RdbValueSummary {
     }
 
     /// Writes the counters, groups and producers that follow a stream's entries.
-    pub fn write_stream_state(&self, state: &Stream, out: &mut Vec<u8>) {
+    pub fn write_stream_metadata(&self, state: &Stream, out: &mut Vec<u8>) {
         let layout = match self.rdb_type_and_version().0 {
             kind::STREAM_1 => StreamLayout::First,
             kind::STREAM_4 => StreamLayout::Fourth,
             _ => StreamLayout::Second,
         };
-        stream::write_state(state, (self.entries, self.first_id), layout, out);
+        stream::write_metadata(state, (self.entries, self.first_id), layout, out);
     }
 
     fn write_field(&self, field: &HashField, out: &mut Vec<u8>) {

@@ -131,7 +131,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::rdb::read::unpack_all;
+    use crate::rdb::read::unpack_items;
 
     #[test]
     fn all_elements_of_a_ziplist() {
@@ -153,15 +153,15 @@ mod tests {
         let numbers = [-32_768, -2_147_483_648, 1, -1, -128, 0, 12].map(Item::Integer);
         let strings = [&b"a"[..], &long, b"ab"].map(Item::Text);
         let expected = strings.into_iter().chain(numbers).map(Item::to_vec);
-        assert_eq!(unpack_all(&packed, for_each_ziplist_element), Some(expected.collect()));
+        assert_eq!(unpack_items(&packed, for_each_ziplist_element), Some(expected.collect()));
         for cut in 0..packed.len() {
-            assert_eq!(unpack_all(&packed[..cut], for_each_ziplist_element), None, "{cut} bytes");
+            assert_eq!(unpack_items(&packed[..cut], for_each_ziplist_element), None, "{cut} bytes");
         }
         // Corrupt the total length, the tail offset, the count, and the previous-element lengths.
         for place in [0, 4, 8, 10, 13, packed.len() - 3] {
             let mut changed = packed.clone();
             changed[place] ^= 1;
-            assert_eq!(unpack_all(&changed, for_each_ziplist_element), None, "byte {place}");
+            assert_eq!(unpack_items(&changed, for_each_ziplist_element), None, "byte {place}");
         }
     }
 
@@ -169,11 +169,11 @@ mod tests {
     fn a_zipmap_may_have_unused_bytes() {
         let packed = b"\x02\x03foo\x03\x02bar..\xfe\x05\x00\x00\x00hello\x05\x00world\xff";
         let expected = [&b"foo"[..], b"bar", b"hello", b"world"].map(<[u8]>::to_vec);
-        assert_eq!(unpack_all(packed, for_each_zipmap_item).as_deref(), Some(&expected[..]));
+        assert_eq!(unpack_items(packed, for_each_zipmap_item).as_deref(), Some(&expected[..]));
         for cut in 0..packed.len() {
-            assert_eq!(unpack_all(&packed[..cut], for_each_zipmap_item), None, "{cut} bytes");
+            assert_eq!(unpack_items(&packed[..cut], for_each_zipmap_item), None, "{cut} bytes");
         }
-        assert_eq!(unpack_all(&[b"\x03", &packed[1..]].concat(), for_each_zipmap_item), None);
+        assert_eq!(unpack_items(&[b"\x03", &packed[1..]].concat(), for_each_zipmap_item), None);
     }
 
     #[test]
@@ -184,20 +184,20 @@ mod tests {
         };
         let expected = ["-5", "0", "7"].map(|number| number.as_bytes().to_vec());
         assert_eq!(
-            unpack_all(&packed([-5, 0, 7]), for_each_intset_integer).as_deref(),
+            unpack_items(&packed([-5, 0, 7]), for_each_intset_integer).as_deref(),
             Some(&expected[..])
         );
-        assert_eq!(unpack_all(&packed([-5, 7, 7]), for_each_intset_integer), None);
-        assert_eq!(unpack_all(&packed([-5, 7, 0]), for_each_intset_integer), None);
+        assert_eq!(unpack_items(&packed([-5, 7, 7]), for_each_intset_integer), None);
+        assert_eq!(unpack_items(&packed([-5, 7, 0]), for_each_intset_integer), None);
     }
 
     proptest! {
         #[test]
         fn arbitrary_input_does_not_panic(mut bytes in prop::collection::vec(any::<u8>(), 10..60)) {
-            let _ = (unpack_all(&bytes, for_each_zipmap_item), unpack_all(&bytes, for_each_intset_integer));
+            let _ = (unpack_items(&bytes, for_each_zipmap_item), unpack_items(&bytes, for_each_intset_integer));
             let length = bytes.len() as u32;
             bytes[..4].copy_from_slice(&length.to_le_bytes());
-            let _ = unpack_all(&bytes, for_each_ziplist_element);
+            let _ = unpack_items(&bytes, for_each_ziplist_element);
         }
     }
 }

@@ -16,13 +16,15 @@ mod tests;
 use aryavarth::UnixMillis;
 
 pub use self::packed::{Member, Members};
-use super::elements::{self, CollectionPart, Element, ElementSink, ElementSplitStatus, MAX_NAME};
+use super::elements::{
+    self, CollectionPart, Element, ElementSink, ElementSplitStatus, MAX_ELEMENT_NAME_LENGTH,
+};
 use super::integer::{self, IntegerText};
 use super::packing::write_varint;
 use super::rdb::Object;
 use super::table::{InsertionOrderedMap, TextSpan};
 use super::types::{Collection, NamedCollection, RedisConvertible, ValueType};
-use super::validity::{self, ValueDefect};
+use super::validity::{self, ValueValidationError};
 use crate::elements::{CompactEncoding, CompactState, MAX_LISTPACK_TEXT};
 
 /// Maximum number of members in an intset, corresponding to Redis's `set-max-intset-entries`.
@@ -150,7 +152,7 @@ impl Collection for Set {
     const TYPE: ValueType = ValueType::Set;
 
     fn decode(bytes: &[u8]) -> Option<Set> {
-        let mut members = Members::read(bytes)?;
+        let mut members = Members::try_from_packed(bytes)?;
         let encoding = members.encoding;
         let count = members.len();
         if encoding == Encoding::Intset {
@@ -198,11 +200,11 @@ impl Collection for Set {
     }
 
     fn scatter(&self, put: &mut ElementSink<'_>) -> ElementSplitStatus {
-        let is_short = |(member, ()): (&[u8], ())| member.len() <= MAX_NAME;
+        let is_short = |(member, ()): (&[u8], ())| member.len() <= MAX_ELEMENT_NAME_LENGTH;
         if !self.strings.iter().all(is_short) {
             return ElementSplitStatus::No;
         }
-        let members = self.iter().map(|member| elements::name_suffix(member.as_bytes()));
+        let members = self.iter().map(|member| elements::encode_name_suffix(member.as_bytes()));
         members.for_each(|member| put(CollectionPart::Names, &member, &[]));
         ElementSplitStatus::Yes
     }
@@ -210,7 +212,7 @@ impl Collection for Set {
     fn gather(elements: &mut dyn Iterator<Item = Element>) -> Option<Set> {
         let mut strings = InsertionOrderedMap::default();
         for element in elements {
-            let member = strings.add_text(elements::name_from_suffix(element.suffix()));
+            let member = strings.add_text(elements::decode_name_suffix(element.suffix()));
             strings.push(member, ());
         }
         Some(Set { encoding: Encoding::Hashtable, strings, ..Set::default() })
@@ -265,13 +267,13 @@ impl RedisConvertible for Set {
         Some(set)
     }
 
-    fn admit(self) -> Result<Set, ValueDefect> {
+    fn admit(self) -> Result<Set, ValueValidationError> {
         if self.encoding == Encoding::Intset {
             let ascend = self.integers.is_sorted_by(|one, next| one < next);
-            validity::require(ascend, ValueDefect::Malformed)?;
-            validity::check_length(self.integers.len())?;
+            validity::ensure_valid(ascend, ValueValidationError::Malformed)?;
+            validity::check_not_empty(self.integers.len())?;
         } else {
-            validity::check_names(self.strings.iter().map(|(member, ())| member))?;
+            validity::check_unique_names(self.strings.iter().map(|(member, ())| member))?;
         }
         Ok(self)
     }

@@ -43,10 +43,10 @@ impl<'a> Members<'a> {
     /// Creates an iterator over a packed set. Malformed input yields no members.
     pub fn from_packed(packed: &'a [u8]) -> Members<'a> {
         let none = Members { packed, encoding: Encoding::Intset, rest: &[], left: 0, last: None };
-        Members::read(packed).unwrap_or(none)
+        Members::try_from_packed(packed).unwrap_or(none)
     }
 
-    pub(super) fn read(packed: &'a [u8]) -> Option<Members<'a>> {
+    pub(super) fn try_from_packed(packed: &'a [u8]) -> Option<Members<'a>> {
         let (form, mut rest) = packed.split_first()?;
         let encoding = Encoding::of(*form)?;
         let left = read_length(&mut rest)?;
@@ -80,7 +80,7 @@ impl<'a> Members<'a> {
     }
 
     /// Tests each of `members` for membership and passes the result to `show`.
-    pub fn contains_each<'m>(
+    pub fn check_memberships<'m>(
         &self,
         members: impl ExactSizeIterator<Item = &'m [u8]>,
         mut show: impl FnMut(bool),

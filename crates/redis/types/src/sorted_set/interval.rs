@@ -50,7 +50,7 @@ impl<T: PartialOrd> Interval<T> {
 
 impl Interval<f64> {
     /// Parses score bounds such as `5`, `(5` and `-inf`. Returns `None` if either is not a number.
-    pub fn parse_scores(min: &[u8], max: &[u8]) -> Option<Interval<f64>> {
+    pub fn parse_score_range(min: &[u8], max: &[u8]) -> Option<Interval<f64>> {
         let bound = |text: &[u8]| match text {
             [b'(', score @ ..] => score::parse_bound(score).map(Bound::Excluded),
             score => score::parse_bound(score).map(Bound::Included),
@@ -62,7 +62,7 @@ impl Interval<f64> {
 impl<'a> Interval<&'a [u8]> {
     /// Parses lexicographic bounds such as `[a`, `(a`, `-` and `+`. Returns `None` if either is
     /// malformed.
-    pub fn parse_members(min: &'a [u8], max: &'a [u8]) -> Option<Interval<&'a [u8]>> {
+    pub fn parse_lex_range(min: &'a [u8], max: &'a [u8]) -> Option<Interval<&'a [u8]>> {
         Some(Interval { min: member_bound(min)?, max: member_bound(max)? })
     }
 }
@@ -84,7 +84,7 @@ mod tests {
     #[test]
     fn intervals_of_scores() {
         let has = |min: &str, max: &str, score: f64| {
-            Interval::parse_scores(min.as_bytes(), max.as_bytes())
+            Interval::parse_score_range(min.as_bytes(), max.as_bytes())
                 .map(|range| range.contains(&score))
         };
         assert_eq!(has("1", "2", 1.0), Some(true));
@@ -100,7 +100,7 @@ mod tests {
     #[test]
     fn intervals_of_members() {
         let has = |min: &'static str, max: &'static str, member: &'static str| {
-            Interval::parse_members(min.as_bytes(), max.as_bytes())
+            Interval::parse_lex_range(min.as_bytes(), max.as_bytes())
                 .map(|range| range.contains(&member.as_bytes()))
         };
         assert_eq!(has("-", "+", ""), Some(true));

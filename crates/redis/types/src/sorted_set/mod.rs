@@ -23,12 +23,12 @@ use aryavarth::UnixMillis;
 use self::interval::Interval;
 pub use self::packed::Entries;
 use super::elements::{
-    self, CollectionPart, Element, ElementSink, ElementSplitStatus, MAX_NAME, pack_score,
-    score_suffix,
+    self, CollectionPart, Element, ElementSink, ElementSplitStatus, MAX_ELEMENT_NAME_LENGTH,
+    encode_score_suffix, pack_score,
 };
 use super::rdb::Object;
 use super::types::{Collection, NamedCollection, RedisConvertible, ValueType};
-use super::validity::{self, ValueDefect};
+use super::validity::{self, ValueValidationError};
 use crate::elements::{CompactEncoding, CompactState, MAX_LISTPACK_TEXT};
 
 /// Maximum number of members in a listpack-encoded sorted set, corresponding to Redis's
@@ -198,7 +198,7 @@ impl SortedSet {
     }
 
     /// Returns the range of ranks whose scores fall within `interval`.
-    pub fn ranks_by_score(&self, interval: &Interval<f64>) -> Range<usize> {
+    pub fn rank_range_by_score(&self, interval: &Interval<f64>) -> Range<usize> {
         let start = self.entries.partition_point(|entry| interval.starts_after(&entry.score));
         let end = self.entries.partition_point(|entry| !interval.ends_before(&entry.score));
         start..end.max(start)
@@ -206,7 +206,7 @@ impl SortedSet {
 
     /// Returns the range of ranks whose members fall within a lexicographic `interval`. As in
     /// Redis, the result is unspecified unless all members have the same score.
-    pub fn ranks_by_member(&self, interval: &Interval<&[u8]>) -> Range<usize> {
+    pub fn rank_range_by_lex(&self, interval: &Interval<&[u8]>) -> Range<usize> {
         let mut members = self.iter().map(|(member, _)| member);
         let start =
             members.position(|member| !interval.starts_after(&member)).unwrap_or(self.len());
@@ -316,7 +316,7 @@ impl Collection for SortedSet {
     const TYPE: ValueType = ValueType::SortedSet;
 
     fn decode(bytes: &[u8]) -> Option<SortedSet> {
-        let mut packed = Entries::read(bytes)?;
+        let mut packed = Entries::try_from_packed(bytes)?;
         let count = packed.len();
         let mut set = SortedSet {
             bytes: Vec::with_capacity(bytes.len()),
@@ -347,12 +347,12 @@ impl Collection for SortedSet {
     }
 
     fn scatter(&self, put: &mut ElementSink<'_>) -> ElementSplitStatus {
-        if !self.iter().all(|(member, _)| member.len() <= MAX_NAME) {
+        if !self.iter().all(|(member, _)| member.len() <= MAX_ELEMENT_NAME_LENGTH) {
             return ElementSplitStatus::No;
         }
         for (member, score) in self.iter() {
-            put(CollectionPart::Names, &elements::name_suffix(member), &pack_score(score));
-            put(CollectionPart::Scores, &score_suffix(score, member), &[]);
+            put(CollectionPart::Names, &elements::encode_name_suffix(member), &pack_score(score));
+            put(CollectionPart::Scores, &encode_score_suffix(score, member), &[]);
         }
         ElementSplitStatus::Yes
     }
@@ -361,7 +361,7 @@ impl Collection for SortedSet {
         let mut set = SortedSet { is_skiplist: true, ..SortedSet::default() };
         for element in elements {
             let score = elements::unpack_score(element.value.as_slice().try_into().ok()?);
-            set.push(elements::name_from_suffix(element.suffix()), score);
+            set.push(elements::decode_name_suffix(element.suffix()), score);
         }
         set.sort();
         Some(set)
@@ -416,13 +416,13 @@ impl RedisConvertible for SortedSet {
         Some(set)
     }
 
-    fn admit(self) -> Result<SortedSet, ValueDefect> {
+    fn admit(self) -> Result<SortedSet, ValueValidationError> {
         validity::check_scores(self.iter().map(|(_, score)| score))?;
-        validity::check_names(self.iter().map(|(member, _)| member))?;
+        validity::check_unique_names(self.iter().map(|(member, _)| member))?;
         let has_order = self.entries.is_sorted_by(|one, next| {
             let members = (one.member(&self.bytes), next.member(&self.bytes));
             one.score < next.score || (one.score == next.score && members.0 < members.1)
         });
-        validity::require(has_order, ValueDefect::Malformed).map(|()| self)
+        validity::ensure_valid(has_order, ValueValidationError::Malformed).map(|()| self)
     }
 }

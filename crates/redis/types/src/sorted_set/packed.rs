@@ -14,10 +14,10 @@ pub struct Entries<'a> {
 impl<'a> Entries<'a> {
     /// Creates an iterator over a packed sorted set. Malformed input yields no entries.
     pub fn from_packed(packed: &'a [u8]) -> Entries<'a> {
-        Entries::read(packed).unwrap_or(Entries { is_compact: true, left: 0, rest: &[] })
+        Entries::try_from_packed(packed).unwrap_or(Entries { is_compact: true, left: 0, rest: &[] })
     }
 
-    pub(super) fn read(packed: &'a [u8]) -> Option<Entries<'a>> {
+    pub(super) fn try_from_packed(packed: &'a [u8]) -> Option<Entries<'a>> {
         let (form, mut rest) = packed.split_first()?;
         let left = read_length(&mut rest)?;
         (*form <= 1).then_some(Entries { is_compact: *form == 0, left, rest })

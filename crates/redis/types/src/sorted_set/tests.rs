@@ -78,7 +78,9 @@ fn increments() {
 fn places() {
     let set = set(&[("a", 0.0), ("b", 1.0), ("c", 1.0), ("d", 2.0)]);
     let scores = |min: &str, max: &str| {
-        set.ranks_by_score(&Interval::parse_scores(min.as_bytes(), max.as_bytes()).unwrap())
+        set.rank_range_by_score(
+            &Interval::parse_score_range(min.as_bytes(), max.as_bytes()).unwrap(),
+        )
     };
     assert_eq!(scores("1", "1"), 1..3);
     assert_eq!(scores("(0", "(2"), 1..3);
@@ -91,7 +93,7 @@ fn places() {
 fn member_intervals_map_to_ranks() {
     let set = set(&[("a", 0.0), ("b", 0.0), ("c", 0.0)]);
     let found = |min: &'static [u8], max: &'static [u8]| {
-        set.ranks_by_member(&Interval::parse_members(min, max).unwrap())
+        set.rank_range_by_lex(&Interval::parse_lex_range(min, max).unwrap())
     };
     assert_eq!(found(b"-", b"+"), 0..3);
     assert_eq!(found(b"(a", b"[b"), 1..2);
@@ -136,8 +138,8 @@ fn exchanged_sets_have_each_member_once() {
     };
     let sorted = vec![(b"b".to_vec(), 1.0), (b"a".to_vec(), 2.0)];
     assert_eq!(restored(&[("a", 2.0), ("b", 1.0)]), Ok(Object::SortedSet(sorted)));
-    assert_eq!(restored(&[("a", 1.0), ("a", 2.0)]), Err(ValueDefect::RepeatedName));
-    assert_eq!(restored(&[("a", f64::NAN)]), Err(ValueDefect::NotANumber));
+    assert_eq!(restored(&[("a", 1.0), ("a", 2.0)]), Err(ValueValidationError::RepeatedName));
+    assert_eq!(restored(&[("a", f64::NAN)]), Err(ValueValidationError::NotANumber));
 }
 
 #[derive(Clone, Debug)]

@@ -41,13 +41,14 @@ pub struct Block<'a> {
 
 /// The entry count and byte size at which a stream block is full.
 #[derive(Clone, Copy, Debug)]
-pub struct BlockSize {
+pub struct BlockSizeLimits {
     pub entries: usize,
     pub bytes: usize,
 }
 
-impl BlockSize {
-    pub const LARGEST: BlockSize = BlockSize { entries: MAX_BLOCK_ENTRIES, bytes: MAX_BLOCK_BYTES };
+impl BlockSizeLimits {
+    pub const LARGEST: BlockSizeLimits =
+        BlockSizeLimits { entries: MAX_BLOCK_ENTRIES, bytes: MAX_BLOCK_BYTES };
 
     /// Returns the default limit on the number of entries that approximate trimming removes.
     pub const fn trim_limit(self) -> usize {
@@ -67,7 +68,7 @@ pub struct BlockSummary {
 
 /// Properties of the entry IDs in a well-formed block, as determined by [`Block::validate`].
 #[derive(Clone, Copy, Debug, Default)]
-pub struct BlockIds {
+pub struct BlockIdSummary {
     /// The id of the last entry that is not deleted.
     pub last_live: Option<StreamId>,
     /// Whether an entry follows a deleted entry with an equal or higher ID, which can happen after
@@ -78,7 +79,7 @@ pub struct BlockIds {
 impl BlockSummary {
     /// Extends this summary to include the next piece of the same block.
     #[must_use]
-    pub fn extended_with(self, next: BlockSummary) -> BlockSummary {
+    pub fn merge(self, next: BlockSummary) -> BlockSummary {
         BlockSummary { count: self.count.saturating_add(next.count), ..next }
     }
 }
@@ -86,11 +87,11 @@ impl BlockSummary {
 impl<'a> Block<'a> {
     /// Creates a block with a single entry. `fields` alternates between names and values.
     pub fn new(id: StreamId, fields: &[&[u8]]) -> Block<'a> {
-        let mut items = listpack::empty();
+        let mut items = listpack::new_empty();
         let counts = [1, 0, fields.len() as i64 / 2].map(Item::Integer);
         let names = fields.iter().step_by(2).map(|name| Item::from_bytes(name));
         listpack::append(&mut items, counts.into_iter().chain(names).chain([Item::Integer(0)]));
-        let origin = PiecePosition::first(id);
+        let origin = PiecePosition::at_block_start(id);
         let mut block = Block { first_id: id, origin, items: Cow::Owned(items), is_changed: true };
         block.write(id, fields, SAME_NAMES);
         block
@@ -99,7 +100,7 @@ impl<'a> Block<'a> {
     /// Decodes the block at the start of `bytes` and returns it with the remaining bytes.
     pub fn decode(bytes: &'a [u8]) -> Option<(Block<'a>, &'a [u8])> {
         let (first_id, rest) = StreamId::decode(bytes)?;
-        let (items, rest) = listpack::split(rest)?;
+        let (items, rest) = listpack::split_leading_listpack(rest)?;
         Some((Block::from_listpack(first_id, items)?, rest))
     }
 
@@ -111,12 +112,12 @@ impl<'a> Block<'a> {
 
     /// Validates the block's structure. Returns `None` if a count, flag or length is wrong, or if
     /// an ID is not greater than those of all earlier live entries.
-    pub fn validate(&self) -> Option<BlockIds> {
+    pub fn validate(&self) -> Option<BlockIdSummary> {
         if !listpack::is_valid(&self.items) {
             return None;
         }
-        let number = |items: &mut Items<'_>| usize::try_from(items.integer()?).ok();
-        let mut items = Items::of(&self.items);
+        let number = |items: &mut Items<'_>| usize::try_from(items.next_integer()?).ok();
+        let mut items = Items::from_listpack(&self.items);
         // Redis requires the live count to be integer-encoded, although it accepts strings for the
         // other numbers.
         let Item::Integer(live) = items.next()? else { return None };
@@ -124,15 +125,16 @@ impl<'a> Block<'a> {
         let deleted = number(&mut items)?;
         let names = number(&mut items)?;
         items.skip_items(names)?;
-        if items.integer()? != 0 {
+        if items.next_integer()? != 0 {
             return None;
         }
         let mut found = [0; 2];
         let mut last = None;
-        let mut ids = BlockIds::default();
+        let mut ids = BlockIdSummary::default();
         while let Some(flags) = items.next() {
-            let flags = flags.integer()?;
-            let id = self.origin.id.plus(items.integer()?, items.integer()?);
+            let flags = flags.to_integer()?;
+            let id =
+                self.origin.id.wrapping_add_signed(items.next_integer()?, items.next_integer()?);
             if id < self.first_id || Some(id) <= ids.last_live {
                 return None;
             }
@@ -160,10 +162,10 @@ impl<'a> Block<'a> {
         (found == [live, deleted] && last.is_some()).then_some(ids)
     }
 
-    /// Removes the listpack [padding](listpack::without_padding) that Redis 8.8 would reject. The
+    /// Removes the listpack [padding](listpack::strip_padding) that Redis 8.8 would reject. The
     /// block must be well-formed.
     pub(super) fn remove_padding(&mut self) {
-        if let Some(items) = listpack::without_padding(&self.items) {
+        if let Some(items) = listpack::strip_padding(&self.items) {
             self.items = Cow::Owned(items);
         }
     }
@@ -179,7 +181,7 @@ impl<'a> Block<'a> {
         &self.items
     }
 
-    pub(super) fn is_changed(&self) -> bool {
+    pub(super) fn is_modified(&self) -> bool {
         self.is_changed
     }
 
@@ -200,22 +202,22 @@ impl<'a> Block<'a> {
     }
 
     /// Returns the number of live (not deleted) entries.
-    pub fn count(&self) -> usize {
-        Items::of(&self.items).next_count()
+    pub fn live_entry_count(&self) -> usize {
+        Items::from_listpack(&self.items).next_count()
     }
 
     /// Returns the numbers of live and deleted entries.
     fn counts(&self) -> (usize, usize) {
-        let mut counts = Items::of(&self.items);
+        let mut counts = Items::from_listpack(&self.items);
         (counts.next_count(), counts.next_count())
     }
 
     fn set_counts(&mut self, live: usize, deleted: usize) {
-        let mut counts = Items::of(&self.items);
+        let mut counts = Items::from_listpack(&self.items);
         counts.skip_items(1);
         let position = counts.position();
-        listpack::replace(self.items.to_mut(), position, deleted as i64);
-        listpack::replace(self.items.to_mut(), listpack::HEADER, live as i64);
+        listpack::replace_with_integer(self.items.to_mut(), position, deleted as i64);
+        listpack::replace_with_integer(self.items.to_mut(), listpack::HEADER, live as i64);
     }
 
     /// Returns the number of entries in this piece and all earlier pieces of its block, including
@@ -227,27 +229,31 @@ impl<'a> Block<'a> {
 
     /// Returns whether Redis would append an entry with these fields to this block instead of
     /// starting a new one. If the block is stored in several pieces, call this on the last one.
-    pub fn has_room(&self, fields: &[&[u8]], size: BlockSize) -> bool {
+    pub fn has_room(&self, fields: &[&[u8]], size: BlockSizeLimits) -> bool {
         let added: usize = fields.iter().map(|text| text.len()).sum();
         self.origin.bytes + self.items.len() + added < size.bytes
             && self.entries_so_far() < size.entries
     }
 
     pub fn summary(&self) -> BlockSummary {
-        BlockSummary { first_id: self.origin.id, last_id: self.last_id(), count: self.count() }
+        BlockSummary {
+            first_id: self.origin.id,
+            last_id: self.last_id(),
+            count: self.live_entry_count(),
+        }
     }
 
     /// Appends an entry, whose ID must be greater than all existing IDs.
     pub fn append(&mut self, id: StreamId, fields: &[&[u8]]) {
         let flags = if self.has_names(fields) { SAME_NAMES } else { 0 };
-        let count = self.count() as i64;
-        listpack::replace(self.items.to_mut(), listpack::HEADER, count + 1);
+        let count = self.live_entry_count() as i64;
+        listpack::replace_with_integer(self.items.to_mut(), listpack::HEADER, count + 1);
         self.write(id, fields, flags);
         self.is_changed = true;
     }
 
     fn has_names(&self, fields: &[&[u8]]) -> bool {
-        let mut items = Items::of(&self.items);
+        let mut items = Items::from_listpack(&self.items);
         items.skip_items(2);
         items.next_count() == fields.len() / 2
             && fields.iter().step_by(2).all(|name| items.next() == Some(Item::from_bytes(name)))
@@ -273,7 +279,7 @@ impl<'a> Block<'a> {
 
     /// Iterates over all entries in order, including deleted ones.
     pub fn entries(&self) -> Entries<'_> {
-        let mut rest = Items::of(&self.items);
+        let mut rest = Items::from_listpack(&self.items);
         rest.skip_items(2);
         let count = rest.next_count();
         let names = rest.clone();
@@ -293,7 +299,7 @@ impl<'a> Block<'a> {
 
     /// Marks the entries for which `is_gone` returns `true` as deleted, and returns how many were
     /// deleted.
-    pub fn delete(&mut self, mut is_gone: impl FnMut(StreamId) -> bool) -> usize {
+    pub fn delete_matching(&mut self, mut is_gone: impl FnMut(StreamId) -> bool) -> usize {
         let gone: Vec<(usize, i64)> = self
             .entries()
             .filter(|entry| !entry.is_deleted() && is_gone(entry.id))
@@ -306,7 +312,7 @@ impl<'a> Block<'a> {
         let items = self.items.to_mut();
         // Update the flags from back to front, so that the remaining offsets stay valid.
         for (position, flags) in gone.iter().rev() {
-            listpack::replace(items, *position, flags | DELETED);
+            listpack::replace_with_integer(items, *position, flags | DELETED);
         }
         self.set_counts(live.saturating_sub(gone.len()), deleted + gone.len());
         self.is_changed = true;
@@ -358,10 +364,10 @@ impl<'a> Iterator for Entries<'a> {
 
     fn next(&mut self) -> Option<Entry<'a>> {
         let position = self.rest.position();
-        let flags = self.rest.integer()?;
-        let millis = self.rest.integer()?;
-        let sequence = self.rest.integer()?;
-        let id = self.first_id.plus(millis, sequence);
+        let flags = self.rest.next_integer()?;
+        let millis = self.rest.next_integer()?;
+        let sequence = self.rest.next_integer()?;
+        let id = self.first_id.wrapping_add_signed(millis, sequence);
         let names = (flags & SAME_NAMES != 0).then(|| self.names.clone());
         let (count, items) = match names {
             Some(_) => (self.count, self.count),

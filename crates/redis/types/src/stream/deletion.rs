@@ -117,7 +117,7 @@ impl Stream<'_> {
             excess -= usize::from(is_deleted);
             is_deleted
         });
-        self.put_groups(groups);
+        self.restore_groups(groups);
         trimming.deleted += deleted;
         trimming.remaining -= deleted;
         Some(is_whole && is_read)
@@ -140,7 +140,7 @@ mod tests {
         (1..=300).for_each(|millis| stream.append(id(millis), &[b"f", b"v"]));
         let group = |last, pending: &[u64]| {
             let mut group = Group { last_id: id(last), ..Group::default() };
-            group.insert(0, b"one", 50);
+            group.create_consumer_at(0, b"one", 50);
             let delivery = PendingEntry { consumer: 0, delivered_at: 70, deliveries: 1 };
             group.pending.extend(pending.iter().map(|millis| (id(*millis), delivery)));
             group
@@ -161,7 +161,8 @@ mod tests {
         let mut trimming = PerEntryTrimmer::new(trim, policy, stream);
         let mut previous = StreamId::MIN;
         while !trimming.is_finished()
-            && let Some(block) = stream.block_after(previous).filter(|it| trimming.may_trim(it))
+            && let Some(block) =
+                stream.next_block_summary(previous).filter(|it| trimming.may_trim(it))
         {
             previous = block.first_id;
             if !stream.trim_block(block, &mut trimming).unwrap() {

@@ -38,10 +38,12 @@ use std::collections::VecDeque;
 
 use super::group::{self, Consumer, Group, Groups, PendingEntry};
 use super::{
-    Block, IdempotentProducers, MessageIndex, NotLoaded, SentMessage, StoredGroups, Stream,
-    StreamId,
+    Block, IdempotentProducers, MessageIndex, NotLoaded, StoredGroups, Stream, StreamId,
+    TrackedMessage,
 };
-use crate::elements::{CollectionId, CollectionPart, ElementSink, ElementSplitStatus, MAX_NAME};
+use crate::elements::{
+    CollectionId, CollectionPart, ElementSink, ElementSplitStatus, MAX_ELEMENT_NAME_LENGTH,
+};
 use crate::listpack;
 use crate::packing::{read_varint, write_varint, zigzag_decode, zigzag_encode};
 
@@ -60,11 +62,12 @@ const DELIVERY: u8 = 2;
 
 /// Maximum combined length in bytes of a group name and a consumer name in a large stream. It
 /// leaves room in the consumer's key for a generation and an ID.
-pub const LONGEST_GROUP_NAME: usize = MAX_NAME - size_of::<u64>() - StreamId::LENGTH;
+pub const MAX_GROUP_NAME_LENGTH: usize =
+    MAX_ELEMENT_NAME_LENGTH - size_of::<u64>() - StreamId::LENGTH;
 /// The name length limit in bytes for a group whose pending entries are
 /// [indexed by delivery time](Group::is_ordered), which requires longer keys.
-pub const LONGEST_ORDERED_GROUP_NAME: usize =
-    LONGEST_GROUP_NAME - 1 - size_of::<i64>() - StreamId::LENGTH;
+pub const MAX_INDEXED_GROUP_NAME_LENGTH: usize =
+    MAX_GROUP_NAME_LENGTH - 1 - size_of::<i64>() - StreamId::LENGTH;
 /// The half-open range of key suffixes that contains all consumer groups.
 pub const GROUP_KEYS: (&[u8], &[u8]) = (&[GROUP], &[PENDING]);
 /// The half-open range of key suffixes under which a stream's entries are stored.
@@ -88,25 +91,25 @@ impl<'k> PendingList<'k> {
     /// pending entries.
     pub fn key_range(self) -> (Vec<u8>, Vec<u8>) {
         let last = ElementKey::Pending(self, StreamId::MAX);
-        (ElementKey::Pending(self, StreamId::MIN).suffix(), last.exclusive_end_suffix())
+        (ElementKey::Pending(self, StreamId::MIN).key_suffix(), last.exclusive_end_suffix())
     }
 
     /// Returns the half-open range of key suffixes for the pending entries with IDs in `from..=to`.
     pub fn entry_key_range(self, from: StreamId, to: StreamId) -> (Vec<u8>, Vec<u8>) {
         let from = ElementKey::Pending(self, from.max(FIRST_PENDING));
-        (from.suffix(), ElementKey::Pending(self, to).exclusive_end_suffix())
+        (from.key_suffix(), ElementKey::Pending(self, to).exclusive_end_suffix())
     }
 
     /// Returns the half-open range of key suffixes that covers the group's consumers.
     pub fn consumer_key_range(self) -> (Vec<u8>, Vec<u8>) {
-        let from = ElementKey::Consumer(self, &[]).suffix();
-        (from, ElementKey::Delivery(self, i64::MIN, StreamId::MIN).suffix())
+        let from = ElementKey::Consumer(self, &[]).key_suffix();
+        (from, ElementKey::Delivery(self, i64::MIN, StreamId::MIN).key_suffix())
     }
 
     /// Returns the half-open range of key suffixes that covers the group's delivery time index.
     pub fn delivery_key_range(self) -> (Vec<u8>, Vec<u8>) {
-        let from = ElementKey::Delivery(self, i64::MIN, StreamId::MIN).suffix();
-        (from, ElementKey::Pending(self, FIRST_PENDING).suffix())
+        let from = ElementKey::Delivery(self, i64::MIN, StreamId::MIN).key_suffix();
+        (from, ElementKey::Pending(self, FIRST_PENDING).key_suffix())
     }
 
     /// Builds a key suffix from the `kind` byte, the group's name and generation, and `rest`.
@@ -144,11 +147,11 @@ pub enum ElementKey<'k> {
     Delivery(PendingList<'k>, i64, StreamId),
     /// A tombstone for a removed pending list whose elements may not have been cleaned up yet.
     Removed(PendingList<'k>),
-    Sent(MessageIndex, SentMessage<'k>),
+    Sent(MessageIndex, TrackedMessage<'k>),
 }
 
 impl<'k> ElementKey<'k> {
-    pub fn suffix(self) -> Vec<u8> {
+    pub fn key_suffix(self) -> Vec<u8> {
         match self {
             ElementKey::State => vec![STATE],
             ElementKey::Block(first_id) => {
@@ -172,7 +175,7 @@ impl<'k> ElementKey<'k> {
     }
 
     /// Returns the element's full key within `collection`.
-    pub fn key_in(self, collection: CollectionId) -> Vec<u8> {
+    pub fn full_key(self, collection: CollectionId) -> Vec<u8> {
         match self {
             ElementKey::State => collection.element_key(CollectionPart::Stream, &[STATE]),
             ElementKey::Block(first_id) => {
@@ -180,14 +183,14 @@ impl<'k> ElementKey<'k> {
                 suffix[1..].copy_from_slice(&sortable_id_bytes(first_id));
                 collection.element_key(CollectionPart::Stream, &suffix)
             }
-            other => collection.element_key(CollectionPart::Stream, &other.suffix()),
+            other => collection.element_key(CollectionPart::Stream, &other.key_suffix()),
         }
     }
 
     /// Returns the smallest key suffix that sorts after this element, for use as an exclusive upper
     /// bound.
     pub fn exclusive_end_suffix(self) -> Vec<u8> {
-        let mut suffix = self.suffix();
+        let mut suffix = self.key_suffix();
         suffix.push(0);
         suffix
     }
@@ -220,7 +223,7 @@ impl<'k> ElementKey<'k> {
                 let (list, rest) = PendingList::decode(rest)?;
                 rest.is_empty().then_some(ElementKey::Removed(list))
             }
-            _ => SentMessage::parse(suffix).map(|(by, sent)| ElementKey::Sent(by, sent)),
+            _ => TrackedMessage::parse(suffix).map(|(by, sent)| ElementKey::Sent(by, sent)),
         }
     }
 }
@@ -332,11 +335,11 @@ impl Stream<'static> {
     ///
     /// To avoid a copy, the bytes of a block are moved out of `value`, leaving it empty. Other
     /// values are left unchanged.
-    pub fn insert(&mut self, suffix: &[u8], value: &mut Vec<u8>) -> Option<()> {
+    pub fn load_element(&mut self, suffix: &[u8], value: &mut Vec<u8>) -> Option<()> {
         match ElementKey::parse(suffix)? {
             ElementKey::State => self.read_state(value)?,
             ElementKey::Block(first_id) => {
-                self.insert_piece(Block::from_element(first_id, std::mem::take(value))?);
+                self.insert_block_piece(Block::from_element(first_id, std::mem::take(value))?);
             }
             ElementKey::Group(name) => {
                 let group = group::decode_group_record(value)?;
@@ -346,7 +349,7 @@ impl Stream<'static> {
                 let Some(group) = self.group_of(list) else { return Some(()) };
                 let consumer = decode_consumer(name, value)?;
                 let place = group.find_consumer(name).err()?;
-                group.insert_loaded(place, consumer);
+                group.insert_loaded_consumer(place, consumer);
             }
             ElementKey::Pending(list, id) => {
                 let PendingElement { consumer, delivered_at, deliveries } =
@@ -371,7 +374,7 @@ impl Stream<'static> {
 
     /// Creates a large stream with only its [state](ElementKey::State) loaded. Returns `None` if
     /// `value` is malformed.
-    pub fn from_state(value: &[u8]) -> Option<Stream<'static>> {
+    pub fn from_encoded_state(value: &[u8]) -> Option<Stream<'static>> {
         let mut stream = Stream::default();
         stream.read_state(value)?;
         Some(stream)
@@ -418,7 +421,7 @@ impl Stream<'static> {
     }
 
     /// Sets the [generation](super::Group::generation) of a consumer group in a large stream.
-    pub fn set_generation(&mut self, group: &[u8], generation: u64) {
+    pub fn set_group_generation(&mut self, group: &[u8], generation: u64) {
         if let Some(group) = self.separate_groups().and_then(|groups| groups.get_mut(group)) {
             group.generation = generation;
         }
@@ -438,7 +441,7 @@ impl Stream<'static> {
         let ElementKey::Pending(list, id) = ElementKey::parse(suffix)? else { return None };
         let group = self.group(list.group).filter(|group| group.generation == list.generation)?;
         let delivered_at = PendingElement::decode(value)?.delivered_at;
-        group.is_ordered.then(|| ElementKey::Delivery(list, delivered_at, id).suffix())
+        group.is_ordered.then(|| ElementKey::Delivery(list, delivered_at, id).key_suffix())
     }
 
     /// Returns a consumer's number of pending entries in a large stream, and a lower bound on their
@@ -446,14 +449,14 @@ impl Stream<'static> {
     pub fn consumer_pending_summary(&self, group: &[u8], consumer: &[u8]) -> (usize, StreamId) {
         let Some(group) = self.group(group) else { return Default::default() };
         let Ok(place) = group.find_consumer(consumer) else { return Default::default() };
-        let loaded = group.first_pending()[place];
+        let loaded = group.first_pending_ids()[place];
         let first = group.consumers[place].first;
         (group.pending_counts()[place], loaded.map_or(first, |loaded| loaded.min(first)))
     }
 
     /// Records how many consumers and pending entries are stored for a group of a large stream.
     /// Must be called before the command modifies the group.
-    pub fn set_totals(&mut self, group: &[u8], consumers: usize, pending: usize) {
+    pub fn set_group_counts(&mut self, group: &[u8], consumers: usize, pending: usize) {
         let group = self.separate_groups().and_then(|groups| groups.get_mut(group));
         if let Some(group) = group {
             group.other_pending = 0;
@@ -506,7 +509,7 @@ impl Stream<'static> {
     /// Encodes all loaded elements, leaving the values of unmodified blocks empty. Returns `None`
     /// if the stream can only be stored as a single record.
     pub fn loaded_elements(&self) -> Option<Vec<LoadedElement<'_>>> {
-        self.elements_with(Block::is_changed)
+        self.elements_with(Block::is_modified)
     }
 
     /// Encodes all loaded elements, including a block's value only if `is_written` returns `true`
@@ -518,12 +521,12 @@ impl Stream<'static> {
         let groups = self.decoded_groups()?;
         let longest = |group: &Group| group.consumers.iter().map(|it| it.name.len()).max();
         let mut names = groups.iter().map(|(name, it)| name.len() + longest(it).unwrap_or(0));
-        if names.any(|length| length > LONGEST_GROUP_NAME) {
+        if names.any(|length| length > MAX_GROUP_NAME_LENGTH) {
             return None;
         }
         let mut elements = Vec::with_capacity(1 + self.blocks.len() + 3 * groups.len());
         let mut put =
-            |key: ElementKey<'_>, value: Cow<'s, [u8]>| elements.push((key.suffix(), value));
+            |key: ElementKey<'_>, value: Cow<'s, [u8]>| elements.push((key.key_suffix(), value));
         put(ElementKey::State, self.encode_state().into());
         for block in &self.blocks {
             match is_written(block) {
@@ -534,7 +537,7 @@ impl Stream<'static> {
         for (name, group) in groups.iter() {
             put(ElementKey::Group(name), group::encode_group_record(group).into());
             let list = PendingList { group: name, generation: group.generation };
-            let counts = group.pending_counts().into_iter().zip(group.first_pending());
+            let counts = group.pending_counts().into_iter().zip(group.first_pending_ids());
             for (consumer, (pending, first)) in group.consumers.iter().zip(counts) {
                 let value = encode_consumer(consumer, pending, first);
                 put(ElementKey::Consumer(list, &consumer.name), value.into());
@@ -549,7 +552,7 @@ impl Stream<'static> {
                 }
             }
         }
-        for sent in self.producers.iter().flat_map(|producers| producers.sent_messages()) {
+        for sent in self.producers.iter().flat_map(|producers| producers.tracked_messages()) {
             sent.fits_in_element_key().then_some(())?;
             for by in MessageIndex::ALL {
                 put(ElementKey::Sent(by, sent), sent.element_value(by).into());

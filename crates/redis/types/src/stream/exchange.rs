@@ -6,7 +6,7 @@ use super::{
 use crate::listpack;
 use crate::rdb::{self, EntryId, Object};
 use crate::types::RedisConvertible;
-use crate::validity::{self, ValueDefect};
+use crate::validity::{self, ValueValidationError};
 
 impl RedisConvertible for Stream<'static> {
     fn encoding(&self) -> &'static str {
@@ -41,21 +41,22 @@ impl RedisConvertible for Stream<'static> {
     /// Validates and normalizes the stream by converting it to an `Object` and back, without
     /// copying its entries. This gives the same result as importing it from any other format. For
     /// example, negative timestamps do not survive.
-    fn admit(self) -> Result<Self, ValueDefect> {
+    fn admit(self) -> Result<Self, ValueValidationError> {
         let groups = self.packed_groups();
         // Decoding drops duplicate names and IDs, so re-encode the groups and compare the bytes to
         // detect them.
         let are_same = |decoded: Groups| group::encode(&decoded) == *groups;
-        let has_usual_size = |block: &Block<'_>| block.count() > 0 && !block.is_oversized();
+        let has_usual_size =
+            |block: &Block<'_>| block.live_entry_count() > 0 && !block.is_oversized();
         let is_well_formed = self.blocks.iter().all(has_usual_size)
             && listpack::is_valid(&groups)
             && group::decode(&groups).is_some_and(|decoded| {
                 decoded.values().all(Group::has_sorted_consumers) && are_same(decoded)
             });
-        validity::require(is_well_formed, ValueDefect::Malformed)?;
+        validity::ensure_valid(is_well_formed, ValueValidationError::Malformed)?;
         let object = self.into_object();
-        validity::check(&object)?;
-        Stream::from_object(object).ok_or(ValueDefect::Malformed)
+        validity::validate_object(&object)?;
+        Stream::from_object(object).ok_or(ValueValidationError::Malformed)
     }
 }
 
@@ -68,7 +69,7 @@ pub(super) fn from_rdb_id(id: EntryId) -> StreamId {
 }
 
 fn to_rdb_group(name: Vec<u8>, mut group: Group) -> rdb::ConsumerGroup {
-    group.export_released();
+    group.export_nacked_entries();
     let time = |time: i64| u64::try_from(time).unwrap_or(0);
     let consumers = group.consumers.into_iter().map(|consumer| rdb::Consumer {
         name: consumer.name,
@@ -101,7 +102,7 @@ fn from_rdb_group(object: rdb::ConsumerGroup) -> Option<(Vec<u8>, Group)> {
     };
     for consumer in &object.consumers {
         let place = group.find_consumer(&consumer.name).err()?;
-        group.insert(place, &consumer.name, time(consumer.seen_at));
+        group.create_consumer_at(place, &consumer.name, time(consumer.seen_at));
         group.consumers[place].active_at = consumer.active_at.map(time);
     }
     for pending in &object.pending {
@@ -112,6 +113,6 @@ fn from_rdb_group(object: rdb::ConsumerGroup) -> Option<(Vec<u8>, Group)> {
             .pending
             .insert(from_rdb_id(pending.id), PendingEntry { consumer, delivered_at, deliveries });
     }
-    group.import_released();
+    group.import_nacked_entries();
     Some((object.name, group))
 }

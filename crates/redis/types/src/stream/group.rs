@@ -80,16 +80,19 @@ impl Group {
 
     /// Creates a consumer at the insertion index returned by
     /// [`find_consumer`](Group::find_consumer).
-    pub fn insert(&mut self, place: usize, name: &[u8], now: i64) {
+    pub fn create_consumer_at(&mut self, place: usize, name: &[u8], now: i64) {
         let name = name.to_vec();
         let active_at = None;
         let not_loaded = 0;
         let first = StreamId::MIN;
-        self.insert_loaded(place, Consumer { name, seen_at: now, active_at, not_loaded, first });
+        self.insert_loaded_consumer(
+            place,
+            Consumer { name, seen_at: now, active_at, not_loaded, first },
+        );
     }
 
-    /// Like [`insert`](Group::insert), but for an existing consumer loaded from the store.
-    pub fn insert_loaded(&mut self, place: usize, consumer: Consumer) {
+    /// Like [`create_consumer_at`](Group::create_consumer_at), but for an existing consumer loaded from the store.
+    pub fn insert_loaded_consumer(&mut self, place: usize, consumer: Consumer) {
         self.consumers.insert(place, consumer);
         for pending in self.pending.values_mut().filter(|pending| pending.consumer >= place) {
             pending.consumer += 1;
@@ -98,7 +101,7 @@ impl Group {
 
     /// Removes a consumer together with its pending entries, and returns the number of those
     /// entries.
-    pub fn remove(&mut self, place: usize) -> usize {
+    pub fn remove_consumer_at(&mut self, place: usize) -> usize {
         let count = self.pending_counts()[place];
         self.consumers.remove(place);
         self.pending.retain(|_, pending| pending.consumer != place);
@@ -117,7 +120,7 @@ impl Group {
     }
 
     /// Returns each consumer's lowest ID among the loaded pending entries.
-    pub fn first_pending(&self) -> Vec<Option<StreamId>> {
+    pub fn first_pending_ids(&self) -> Vec<Option<StreamId>> {
         let mut first = vec![None; self.consumers.len()];
         for (id, pending) in self.pending.iter().rev() {
             first[pending.consumer] = Some(*id);
@@ -135,14 +138,13 @@ impl Group {
     /// [hidden consumer](super::RELEASED_ENTRY_HOLDER) that owns entries released by `XNACK`, which
     /// must be loaded first in a large stream.
     pub fn consumer_count(&self) -> usize {
-        self.consumers.iter().filter(|it| !it.holds_released_entries()).count()
-            + self.other_consumers
+        self.consumers.iter().filter(|it| !it.holds_nacked_entries()).count() + self.other_consumers
     }
 }
 
 /// Decodes a small stream's consumer groups. Returns `None` if the listpack is malformed.
 pub fn decode(pack: &[u8]) -> Option<Groups> {
-    let mut items = Items::of(pack);
+    let mut items = Items::from_listpack(pack);
     let mut groups = Groups::new();
     while let Some(name) = items.next() {
         groups.insert(name.text().into_owned(), decode_group(&mut items)?);
@@ -152,30 +154,30 @@ pub fn decode(pack: &[u8]) -> Option<Groups> {
 
 fn decode_group(items: &mut Items<'_>) -> Option<Group> {
     let mut group = Group {
-        last_id: StreamId::new(items.integer()? as u64, items.integer()? as u64),
-        entries_read: u64::try_from(items.integer()?).ok(),
+        last_id: StreamId::new(items.next_integer()? as u64, items.next_integer()? as u64),
+        entries_read: u64::try_from(items.next_integer()?).ok(),
         ..Group::default()
     };
-    for _ in 0..items.integer()? {
+    for _ in 0..items.next_integer()? {
         group.consumers.push(Consumer {
             name: items.next()?.text().into_owned(),
-            seen_at: items.integer()?,
-            active_at: Some(items.integer()?).filter(|time| *time >= 0),
+            seen_at: items.next_integer()?,
+            active_at: Some(items.next_integer()?).filter(|time| *time >= 0),
             not_loaded: 0,
             first: StreamId::MIN,
         });
     }
     let mut millis = 0u64;
     let mut delivered_at = 0i64;
-    for _ in 0..items.integer()? {
-        millis = millis.wrapping_add_signed(items.integer()?);
-        let id = StreamId::new(millis, items.integer()? as u64);
-        let consumer = usize::try_from(items.integer()?).ok()?;
+    for _ in 0..items.next_integer()? {
+        millis = millis.wrapping_add_signed(items.next_integer()?);
+        let id = StreamId::new(millis, items.next_integer()? as u64);
+        let consumer = usize::try_from(items.next_integer()?).ok()?;
         if consumer >= group.consumers.len() {
             return None;
         }
-        delivered_at = delivered_at.wrapping_add(items.integer()?);
-        let pending = PendingEntry { consumer, delivered_at, deliveries: items.integer()? };
+        delivered_at = delivered_at.wrapping_add(items.next_integer()?);
+        let pending = PendingEntry { consumer, delivered_at, deliveries: items.next_integer()? };
         group.pending.insert(id, pending);
     }
     Some(group)
@@ -183,7 +185,7 @@ fn decode_group(items: &mut Items<'_>) -> Option<Group> {
 
 /// Encodes a small stream's consumer groups as one listpack.
 pub fn encode(groups: &Groups) -> Vec<u8> {
-    let mut pack = listpack::empty();
+    let mut pack = listpack::new_empty();
     for (name, group) in groups {
         listpack::append(&mut pack, [Item::from_bytes(name)]);
         append(&mut pack, group, &group.consumers, &group.pending);
@@ -232,10 +234,10 @@ pub fn encode_group_record(group: &Group) -> Vec<u8> {
 /// Decodes a group record written by [`encode_group_record`]. Returns `None` if it is malformed or
 /// contains consumers.
 pub fn decode_group_record(pack: &[u8]) -> Option<Group> {
-    let mut items = Items::of(pack);
+    let mut items = Items::from_listpack(pack);
     let mut group = decode_group(&mut items).filter(|group| group.consumers.is_empty())?;
-    group.generation = items.integer()? as u64;
-    group.is_ordered = items.integer()? == 1;
+    group.generation = items.next_integer()? as u64;
+    group.is_ordered = items.next_integer()? == 1;
     Some(group)
 }
 

@@ -41,7 +41,7 @@ impl StreamId {
     }
 
     /// Adds signed deltas to both parts of the ID, wrapping on overflow.
-    pub(super) fn plus(self, millis: i64, sequence: i64) -> StreamId {
+    pub(super) fn wrapping_add_signed(self, millis: i64, sequence: i64) -> StreamId {
         StreamId {
             millis: self.millis.wrapping_add_signed(millis),
             sequence: self.sequence.wrapping_add_signed(sequence),

@@ -7,20 +7,20 @@ use super::{Block, BlockSummary, NotLoaded, Stream, StreamId};
 
 impl<'a> Stream<'a> {
     /// Adds a block piece that was loaded from the store.
-    pub fn insert_piece(&mut self, piece: Block<'a>) {
+    pub fn insert_block_piece(&mut self, piece: Block<'a>) {
         let NotLoaded { entries, blocks } = &mut self.not_loaded;
-        *entries = entries.saturating_sub(piece.count());
+        *entries = entries.saturating_sub(piece.live_entry_count());
         *blocks = blocks.saturating_sub(usize::from(piece.is_first_piece()));
         let place = self.blocks.partition_point(|other| other.first_id < piece.first_id);
         self.blocks.insert(place, piece);
     }
 
     /// Returns the last loaded piece that starts at or before `id`.
-    pub fn piece_at(&self, id: StreamId) -> Option<&Block<'a>> {
-        self.blocks.get(self.piece_index_at(id)?)
+    pub fn find_block_piece(&self, id: StreamId) -> Option<&Block<'a>> {
+        self.blocks.get(self.find_block_piece_index(id)?)
     }
 
-    pub(super) fn piece_index_at(&self, id: StreamId) -> Option<usize> {
+    pub(super) fn find_block_piece_index(&self, id: StreamId) -> Option<usize> {
         self.blocks.partition_point(|piece| piece.first_id <= id).checked_sub(1)
     }
 
@@ -36,10 +36,10 @@ impl<'a> Stream<'a> {
     }
 
     /// Summarizes the loaded pieces of the first block whose ID is greater than `id`.
-    pub fn block_after(&self, id: StreamId) -> Option<BlockSummary> {
+    pub fn next_block_summary(&self, id: StreamId) -> Option<BlockSummary> {
         let next = self.blocks.get(self.blocks.partition_point(|piece| piece.block_id() <= id))?;
         let pieces = self.blocks.range(self.piece_indexes(next.block_id()));
-        pieces.map(Block::summary).reduce(BlockSummary::extended_with)
+        pieces.map(Block::summary).reduce(BlockSummary::merge)
     }
 
     /// Deletes the entries of a block for which `is_gone` is true, and returns their number.
@@ -49,15 +49,19 @@ impl<'a> Stream<'a> {
         mut is_gone: impl FnMut(StreamId) -> bool,
     ) -> usize {
         let pieces = self.blocks.range_mut(self.piece_indexes(block_id));
-        let deleted = pieces.map(|piece| piece.delete(&mut is_gone)).sum();
-        self.remove_if_empty(block_id);
+        let deleted = pieces.map(|piece| piece.delete_matching(&mut is_gone)).sum();
+        self.remove_block_if_empty(block_id);
         deleted
     }
 
     /// Removes a block if it has no live entries. Either a non-empty piece or all of the block's
     /// pieces must be loaded.
-    pub(super) fn remove_if_empty(&mut self, block_id: StreamId) {
-        if self.blocks.range(self.piece_indexes(block_id)).all(|piece| piece.count() == 0) {
+    pub(super) fn remove_block_if_empty(&mut self, block_id: StreamId) {
+        if self
+            .blocks
+            .range(self.piece_indexes(block_id))
+            .all(|piece| piece.live_entry_count() == 0)
+        {
             self.remove_block(block_id);
         }
     }
@@ -76,7 +80,7 @@ impl<'a> Stream<'a> {
     }
 
     /// Merges the loaded pieces into whole blocks. Returns `None` if a piece is missing.
-    pub fn join_pieces(&mut self) -> Option<()> {
+    pub fn merge_block_pieces(&mut self) -> Option<()> {
         for piece in std::mem::take(&mut self.blocks) {
             match piece.is_first_piece() {
                 true => self.blocks.push_back(piece),

@@ -40,20 +40,22 @@ mod tests;
 use std::borrow::Cow;
 use std::collections::VecDeque;
 
-pub use self::block::{Block, BlockIds, BlockSize, BlockSummary, Entry};
+pub use self::block::{Block, BlockIdSummary, BlockSizeLimits, BlockSummary, Entry};
 pub use self::deletion::{DeletionPolicy, PerEntryTrimmer};
 pub use self::elements::{
-    ElementKey, GROUP_KEYS, LONGEST_GROUP_NAME, LONGEST_ORDERED_GROUP_NAME, LoadedElement,
+    ElementKey, GROUP_KEYS, LoadedElement, MAX_GROUP_NAME_LENGTH, MAX_INDEXED_GROUP_NAME_LENGTH,
     PIECE_KEYS, PendingElement, PendingList, REMOVED_LIST_KEYS, decode_block_piece, is_packable,
     is_valid_element,
 };
 pub use self::group::{Consumer, Group, Groups, PendingEntry};
 pub use self::id::{IdError, StreamId};
 pub use self::packed_entries::StreamEntries;
-pub use self::producers::{IdempotentMessage, IdempotentProducers, ProducerCounts, Retention};
+pub use self::producers::{
+    IdempotentMessage, IdempotentProducers, MessageRetention, ProducerCounts,
+};
 pub use self::progress::StreamBounds;
 pub use self::released::{RELEASE_COUNTER_LIMIT, RELEASED_ENTRY_HOLDER};
-pub use self::sent::{LONGEST_MESSAGE, MessageIndex, SentMessage};
+pub use self::sent::{MAX_MESSAGE_ID_LENGTH, MessageIndex, TrackedMessage};
 pub(crate) use self::tally::StreamConsistencyCheck;
 pub use self::trim::{TrimOptions, TrimPrecision, TrimProgress, TrimThreshold};
 
@@ -107,7 +109,7 @@ pub enum RequestedId {
 
 /// The reason why no ID can be assigned to a new stream entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum AddError {
+pub enum IdAssignmentError {
     #[error("The stream has exhausted the last possible ID, unable to add more items")]
     Exhausted,
     #[error("The ID specified in XADD is equal or smaller than the target stream top item")]
@@ -138,7 +140,7 @@ impl<'a> Stream<'a> {
         let (last_id, rest) = StreamId::decode(bytes)?;
         let (max_deleted_id, rest) = StreamId::decode(rest)?;
         let (added, rest) = rest.split_first_chunk()?;
-        let (groups, mut rest) = listpack::split(rest)?;
+        let (groups, mut rest) = listpack::split_leading_listpack(rest)?;
         let producers = IdempotentProducers::unpack(&mut rest)?;
         let mut blocks = VecDeque::new();
         while !rest.is_empty() {
@@ -163,13 +165,13 @@ impl<'a> Stream<'a> {
     /// Returns the length of the packed stream in bytes.
     pub fn encoded_length(&self) -> usize {
         let blocks: usize = self.blocks.iter().map(Block::length).sum();
-        let producers = self.producers.as_ref().map_or(0, |it| it.packed().len());
+        let producers = self.producers.as_ref().map_or(0, |it| it.pack().len());
         2 * StreamId::LENGTH + size_of::<u64>() + self.packed_groups().len() + producers + blocks
     }
 
     /// Returns the number of entries, including those that are not loaded.
     pub fn count(&self) -> usize {
-        self.not_loaded.entries + self.blocks.iter().map(Block::count).sum::<usize>()
+        self.not_loaded.entries + self.blocks.iter().map(Block::live_entry_count).sum::<usize>()
     }
 
     // Operations on entries.
@@ -179,8 +181,8 @@ impl<'a> Stream<'a> {
     ///
     /// # Errors
     /// Fails if the resulting ID would not be greater than the stream's last ID.
-    pub fn next_id(&self, wanted: RequestedId, now: u64) -> Result<StreamId, AddError> {
-        let following = self.last_id.next().ok_or(AddError::Exhausted)?;
+    pub fn next_id(&self, wanted: RequestedId, now: u64) -> Result<StreamId, IdAssignmentError> {
+        let following = self.last_id.next().ok_or(IdAssignmentError::Exhausted)?;
         let id = match wanted {
             RequestedId::Automatic if now > self.last_id.millis => StreamId::new(now, 0),
             RequestedId::Automatic => following,
@@ -188,20 +190,25 @@ impl<'a> Stream<'a> {
                 StreamId::new(millis, 0)
             }
             RequestedId::InMillisecond(millis) if millis == following.millis => following,
-            RequestedId::InMillisecond(_) => return Err(AddError::NotHigher),
+            RequestedId::InMillisecond(_) => return Err(IdAssignmentError::NotHigher),
             RequestedId::Given(id) => id,
         };
-        if id > self.last_id { Ok(id) } else { Err(AddError::NotHigher) }
+        if id > self.last_id { Ok(id) } else { Err(IdAssignmentError::NotHigher) }
     }
 
     /// Appends an entry whose `id` was obtained from [`next_id`](Stream::next_id). `fields`
     /// alternates between names and values.
     pub fn append(&mut self, id: StreamId, fields: &[&[u8]]) {
-        self.append_with_block_size(BlockSize::LARGEST, id, fields);
+        self.append_with_block_size(BlockSizeLimits::LARGEST, id, fields);
     }
 
     /// Like [`append`](Stream::append), but limits blocks to the given `size`.
-    pub fn append_with_block_size(&mut self, size: BlockSize, id: StreamId, fields: &[&[u8]]) {
+    pub fn append_with_block_size(
+        &mut self,
+        size: BlockSizeLimits,
+        id: StreamId,
+        fields: &[&[u8]],
+    ) {
         let is_large = matches!(self.groups, StoredGroups::Separate(_));
         match self.blocks.back_mut().filter(|block| block.has_room(fields, size)) {
             Some(last) if is_large && !last.piece_has_room(fields) => {
@@ -218,7 +225,7 @@ impl<'a> Stream<'a> {
 
     /// Iterates over the entries with IDs from `from` to `to`, inclusive.
     pub fn range(&self, from: StreamId, to: StreamId) -> impl Iterator<Item = Entry<'_>> {
-        let first = self.piece_index_at(from).unwrap_or(0);
+        let first = self.find_block_piece_index(from).unwrap_or(0);
         let entries = self.blocks.range(first..).flat_map(Block::live_entries);
         let entries = entries.skip_while(move |entry| entry.id < from);
         entries.take_while(move |entry| entry.id <= to)
@@ -252,11 +259,11 @@ impl<'a> Stream<'a> {
     /// Deletes an entry and returns whether it existed. If it is the only live entry in its piece,
     /// the whole block must be loaded.
     pub fn delete(&mut self, id: StreamId) -> bool {
-        let Some(place) = self.piece_index_at(id) else { return false };
-        let is_deleted = self.blocks[place].delete(|other| other == id) > 0;
+        let Some(place) = self.find_block_piece_index(id) else { return false };
+        let is_deleted = self.blocks[place].delete_matching(|other| other == id) > 0;
         if is_deleted {
             self.max_deleted_id = self.max_deleted_id.max(id);
-            self.remove_if_empty(self.blocks[place].block_id());
+            self.remove_block_if_empty(self.blocks[place].block_id());
         }
         is_deleted
     }
@@ -285,7 +292,7 @@ impl<'a> Stream<'a> {
     }
 
     /// Takes the consumer groups out for modification, to be returned with
-    /// [`put_groups`](Stream::put_groups). Returns `None` if they are malformed.
+    /// [`restore_groups`](Stream::restore_groups). Returns `None` if they are malformed.
     pub fn take_groups(&mut self) -> Option<Groups> {
         match &mut self.groups {
             StoredGroups::Packed(pack) => group::decode(pack),
@@ -293,7 +300,7 @@ impl<'a> Stream<'a> {
         }
     }
 
-    pub fn put_groups(&mut self, groups: Groups) {
+    pub fn restore_groups(&mut self, groups: Groups) {
         match &mut self.groups {
             StoredGroups::Packed(pack) => *pack = Cow::Owned(group::encode(&groups)),
             StoredGroups::Separate(old) => *old = groups,
@@ -316,7 +323,7 @@ impl<'a> Stream<'a> {
 
     /// Returns the number of nodes that Redis's radix tree would have. This is an estimate if some
     /// blocks are not loaded.
-    pub fn node_count(&self) -> usize {
+    pub fn radix_node_count(&self) -> usize {
         let mut ids: Vec<StreamId> = self.blocks.iter().map(Block::block_id).collect();
         ids.dedup();
         let nodes = nodes::count_radix_nodes(ids.iter().copied());
@@ -367,7 +374,7 @@ impl Collection for Stream<'static> {
         self.max_deleted_id.encode(into);
         into.extend_from_slice(&self.entries_added.to_le_bytes());
         into.extend_from_slice(&self.packed_groups());
-        self.producers.iter().for_each(|producers| into.extend(producers.packed()));
+        self.producers.iter().for_each(|producers| into.extend(producers.pack()));
         self.blocks.iter().for_each(|block| block.encode(into));
     }
 
@@ -382,9 +389,9 @@ impl Collection for Stream<'static> {
     fn gather(elements: &mut dyn Iterator<Item = Element>) -> Option<Self> {
         let mut stream = Stream::default();
         for Element { key, mut value } in elements {
-            stream.insert(suffix(&key), &mut value)?;
+            stream.load_element(suffix(&key), &mut value)?;
         }
-        stream.join_pieces()?;
+        stream.merge_block_pieces()?;
         Some(stream)
     }
 }

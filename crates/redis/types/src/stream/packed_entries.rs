@@ -7,7 +7,7 @@ use std::fmt;
 use super::exchange::{from_rdb_id, to_rdb_id};
 use super::{Block, Entry, Stream, StreamId};
 use crate::rdb::{EntryId, StreamEntry};
-use crate::validity::{ValueDefect, require};
+use crate::validity::{ValueValidationError, ensure_valid};
 
 /// A stream's entries in ID order, packed into blocks.
 #[derive(Clone, Default)]
@@ -17,7 +17,7 @@ pub struct StreamEntries {
     pub(super) stream: Stream<'static>,
     /// The first defect found in any entry. It is recorded as entries are added, so repeated
     /// validation does not reparse the blocks.
-    defect: Option<ValueDefect>,
+    defect: Option<ValueValidationError>,
 }
 
 impl StreamEntries {
@@ -39,24 +39,24 @@ impl StreamEntries {
     }
 
     /// Validates a block that is about to be appended, and returns the resulting last ID.
-    fn check_next(&self, block: &Block<'_>) -> Result<StreamId, ValueDefect> {
-        let ids = block.validate().ok_or(ValueDefect::Malformed)?;
+    fn check_next(&self, block: &Block<'_>) -> Result<StreamId, ValueValidationError> {
+        let ids = block.validate().ok_or(ValueValidationError::Malformed)?;
         let Some(last_id) = ids.last_live else { return Ok(self.stream.last_id) };
         let fewest_fields = block.live_entries().map(|entry| entry.count).min();
         self.check_entry(block.first_id, fewest_fields.unwrap_or(0)).map(|()| last_id)
     }
 
     /// Validates the ID and field count of an entry that is about to be appended.
-    fn check_entry(&self, id: StreamId, fields: usize) -> Result<(), ValueDefect> {
-        require(id > self.stream.last_id, ValueDefect::UnorderedIds)?;
-        require(fields > 0, ValueDefect::EntryWithoutFields)
+    fn check_entry(&self, id: StreamId, fields: usize) -> Result<(), ValueValidationError> {
+        ensure_valid(id > self.stream.last_id, ValueValidationError::UnorderedIds)?;
+        ensure_valid(fields > 0, ValueValidationError::EntryWithoutFields)
     }
 
     /// Returns the ID of the last entry, or `0-0` if there is none.
     ///
     /// # Errors
     /// Returns the first defect found in any entry.
-    pub(crate) fn checked_last_id(&self) -> Result<EntryId, ValueDefect> {
+    pub(crate) fn checked_last_id(&self) -> Result<EntryId, ValueValidationError> {
         self.defect.map_or(Ok(to_rdb_id(self.stream.last_id)), Err)
     }
 
@@ -95,7 +95,7 @@ impl StreamEntries {
         if !block.is_oversized() {
             self.stream.last_id = last_id;
             block.remove_padding();
-            if block.count() > 0 {
+            if block.live_entry_count() > 0 {
                 self.stream.blocks.push_back(block);
             }
             return Some(());

@@ -15,7 +15,7 @@ use std::ops::RangeInclusive;
 
 use xxhash_rust::xxh3::Xxh3Default;
 
-use super::{SentMessage, StreamId};
+use super::{StreamId, TrackedMessage};
 use crate::packing::{read_bytes, read_length, read_varint, write_varint};
 
 /// Marks the start of the producer section in a packed stream. It is unambiguous because no block
@@ -56,20 +56,20 @@ impl IdempotentMessage {
 
 /// Limits on the age and number of the messages that a stream remembers for deduplication.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Retention {
+pub struct MessageRetention {
     pub seconds: u64,
     /// Maximum number of messages remembered per producer.
     pub max_size: u64,
 }
 
-impl Retention {
+impl MessageRetention {
     pub const SECONDS: RangeInclusive<u64> = 1..=86_400;
     pub const SIZES: RangeInclusive<u64> = 1..=10_000;
 
     /// Creates retention settings. Returns `None` if either value is out of range.
-    pub fn new(seconds: u64, max_size: u64) -> Option<Retention> {
+    pub fn new(seconds: u64, max_size: u64) -> Option<MessageRetention> {
         let is_valid = Self::SECONDS.contains(&seconds) && Self::SIZES.contains(&max_size);
-        is_valid.then_some(Retention { seconds, max_size })
+        is_valid.then_some(MessageRetention { seconds, max_size })
     }
 
     /// Returns the lowest entry ID whose message has not expired at the wall-clock time `now`.
@@ -78,9 +78,9 @@ impl Retention {
     }
 }
 
-impl Default for Retention {
-    fn default() -> Retention {
-        Retention { seconds: 100, max_size: 100 }
+impl Default for MessageRetention {
+    fn default() -> MessageRetention {
+        MessageRetention { seconds: 100, max_size: 100 }
     }
 }
 
@@ -93,7 +93,7 @@ pub struct ProducerCounts {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct IdempotentProducers {
-    pub retention: Retention,
+    pub retention: MessageRetention,
     /// Number of messages that were ever added.
     pub added: u64,
     /// Total number of duplicate messages ever detected.
@@ -113,11 +113,11 @@ impl IdempotentProducers {
     /// Returns whether there are remembered messages or non-default settings, which releases before
     /// Redis 8.6 cannot store.
     pub fn has_non_default_state(&self) -> bool {
-        !self.ids.is_empty() || self.retention != Retention::default()
+        !self.ids.is_empty() || self.retention != MessageRetention::default()
     }
 
     /// Changes the retention settings and, as in Redis, forgets all remembered messages.
-    pub fn set_retention(&mut self, retention: Retention) {
+    pub fn set_retention(&mut self, retention: MessageRetention) {
         (self.retention, self.epoch) = (retention, self.epoch.wrapping_add(1));
         self.ids.clear();
     }
@@ -128,7 +128,7 @@ impl IdempotentProducers {
     }
 
     /// Iterates over a producer's loaded messages in name order.
-    pub fn messages_of<'p>(
+    pub fn producer_messages<'p>(
         &'p self,
         producer: &'p [u8],
     ) -> impl Iterator<Item = (&'p IdempotentMessage, StreamId)> {
@@ -138,21 +138,23 @@ impl IdempotentProducers {
     }
 
     /// Removes the `count` oldest loaded messages of a producer.
-    pub fn remove_oldest(&mut self, producer: &[u8], count: usize) {
+    pub fn remove_oldest_messages(&mut self, producer: &[u8], count: usize) {
         for _ in 0..count {
-            let oldest =
-                self.messages_of(producer).min_by_key(|(_, id)| *id).map(|(it, _)| it.clone());
+            let oldest = self
+                .producer_messages(producer)
+                .min_by_key(|(_, id)| *id)
+                .map(|(it, _)| it.clone());
             let Some(oldest) = oldest else { return };
             self.ids.remove(&oldest);
         }
     }
 
     /// Iterates over the loaded messages of all producers.
-    pub(super) fn sent_messages(&self) -> impl Iterator<Item = SentMessage<'_>> {
-        self.ids.iter().map(|(message, id)| SentMessage::new(self.epoch, message, *id))
+    pub(super) fn tracked_messages(&self) -> impl Iterator<Item = TrackedMessage<'_>> {
+        self.ids.iter().map(|(message, id)| TrackedMessage::new(self.epoch, message, *id))
     }
 
-    pub fn tracked_counts(&self, now: u64) -> ProducerCounts {
+    pub fn unexpired_counts(&self, now: u64) -> ProducerCounts {
         self.stored.unwrap_or_else(|| {
             let live =
                 self.ids.iter().filter(|(_, id)| **id >= self.retention.oldest_retained_id(now));
@@ -162,14 +164,14 @@ impl IdempotentProducers {
     }
 
     fn write_settings(&self, into: &mut Vec<u8>) {
-        let Retention { seconds, max_size } = self.retention;
+        let MessageRetention { seconds, max_size } = self.retention;
         for number in [seconds, max_size, self.added, self.duplicates] {
             write_varint(into, number);
         }
     }
 
     fn read_settings(from: &mut &[u8]) -> Option<Box<IdempotentProducers>> {
-        let retention = Retention::new(read_varint(from)?, read_varint(from)?)?;
+        let retention = MessageRetention::new(read_varint(from)?, read_varint(from)?)?;
         let added = read_varint(from)?;
         let duplicates = read_varint(from)?;
         Some(Box::new(IdempotentProducers {
@@ -195,7 +197,7 @@ impl IdempotentProducers {
     }
 
     /// Encodes the producer section of a small, packed stream.
-    pub(super) fn packed(&self) -> Vec<u8> {
+    pub(super) fn pack(&self) -> Vec<u8> {
         let mut packed = MARK.to_vec();
         self.write_settings(&mut packed);
         write_varint(&mut packed, self.ids.len() as u64);

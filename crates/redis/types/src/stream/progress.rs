@@ -52,7 +52,7 @@ impl StreamBounds {
     }
 
     /// Records that entry `id` was delivered to the group, advancing its last ID and read counter.
-    pub fn advance(&self, group: &mut Group, id: StreamId) {
+    pub fn record_delivery(&self, group: &mut Group, id: StreamId) {
         if id <= group.last_id {
             return;
         }

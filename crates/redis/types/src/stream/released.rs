@@ -19,7 +19,7 @@ pub const RELEASED_ENTRY_HOLDER: &[u8] = b"\0aryavarth\0";
 pub const RELEASE_COUNTER_LIMIT: i64 = 1 << 39;
 
 impl Consumer {
-    pub fn holds_released_entries(&self) -> bool {
+    pub fn holds_nacked_entries(&self) -> bool {
         self.name == RELEASED_ENTRY_HOLDER
     }
 }
@@ -30,21 +30,21 @@ impl Group {
     pub fn owner(&self, pending: &PendingEntry) -> Option<&[u8]> {
         self.consumers
             .get(pending.consumer)
-            .filter(|it| !it.holds_released_entries())
+            .filter(|it| !it.holds_nacked_entries())
             .map(|it| &it.name[..])
     }
 
     /// Returns the number of entries released by `XNACK`. In a large stream, the hidden
     /// `RELEASED_ENTRY_HOLDER` consumer must be loaded.
-    pub fn released_count(&self) -> usize {
+    pub fn nacked_entry_count(&self) -> usize {
         self.find_consumer(RELEASED_ENTRY_HOLDER).map_or(0, |holder| self.pending_counts()[holder])
     }
 
     /// Marks an entry as pending without an owner. In a large stream, the hidden
     /// `RELEASED_ENTRY_HOLDER` consumer must be loaded.
-    pub fn release(&mut self, id: StreamId, deliveries: i64) {
+    pub fn nack_entry(&mut self, id: StreamId, deliveries: i64) {
         let consumer = self.find_consumer(RELEASED_ENTRY_HOLDER).unwrap_or_else(|place| {
-            self.insert(place, RELEASED_ENTRY_HOLDER, 0);
+            self.create_consumer_at(place, RELEASED_ENTRY_HOLDER, 0);
             place
         });
         let delivered_at = self.consumers[consumer].seen_at.rem_euclid(RELEASE_COUNTER_LIMIT);
@@ -54,7 +54,7 @@ impl Group {
 
     /// Prepares the group for export by moving released entries from the hidden holder to a
     /// consumer with an empty name.
-    pub(super) fn export_released(&mut self) {
+    pub(super) fn export_nacked_entries(&mut self) {
         let Ok(holder) = self.find_consumer(RELEASED_ENTRY_HOLDER) else { return };
         let released = self.pending.iter().filter(|(_, pending)| pending.consumer == holder);
         // Clamp the delivery time to the range of the release counter. It can be a real timestamp
@@ -65,24 +65,24 @@ impl Group {
             ..*pending
         };
         let released: Vec<_> = released.map(|(id, pending)| (*id, exported(pending))).collect();
-        self.remove(holder);
+        self.remove_consumer_at(holder);
         if !released.is_empty() && self.find_consumer(b"").is_err() {
-            self.insert(0, b"", 0);
+            self.create_consumer_at(0, b"", 0);
         }
         self.pending.extend(released);
     }
 
-    /// Undoes [`export_released`](Group::export_released).
-    pub(super) fn import_released(&mut self) {
+    /// Undoes [`export_nacked_entries`](Group::export_nacked_entries).
+    pub(super) fn import_nacked_entries(&mut self) {
         let Ok(nameless) = self.find_consumer(b"") else { return };
         let own = self.pending.iter().filter(|(_, pending)| pending.consumer == nameless);
         let own = own.map(|(id, pending)| (pending.delivered_at, *id, pending.deliveries));
         let (mut released, others): (Vec<_>, Vec<_>) =
             own.partition(|it| it.0 < RELEASE_COUNTER_LIMIT);
         if !released.is_empty() && others.is_empty() && self.consumers[nameless].seen_at == 0 {
-            self.remove(nameless);
+            self.remove_consumer_at(nameless);
         }
         released.sort_unstable();
-        released.into_iter().for_each(|(_, id, deliveries)| self.release(id, deliveries));
+        released.into_iter().for_each(|(_, id, deliveries)| self.nack_entry(id, deliveries));
     }
 }

@@ -11,10 +11,11 @@
 use super::StreamId;
 use super::elements::{parse_sortable_id, sortable_id_bytes};
 use super::producers::IdempotentMessage;
-use crate::elements::MAX_NAME;
+use crate::elements::MAX_ELEMENT_NAME_LENGTH;
 
 /// Maximum combined length of a producer name and a message name, in bytes.
-pub const LONGEST_MESSAGE: usize = MAX_NAME - size_of::<u64>() - StreamId::LENGTH;
+pub const MAX_MESSAGE_ID_LENGTH: usize =
+    MAX_ELEMENT_NAME_LENGTH - size_of::<u64>() - StreamId::LENGTH;
 
 /// A half-open range of key suffixes.
 type Suffixes = (Vec<u8>, Vec<u8>);
@@ -38,7 +39,7 @@ impl MessageIndex {
 
 /// An idempotent producer's message, together with the ID of the entry that it created.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SentMessage<'k> {
+pub struct TrackedMessage<'k> {
     pub epoch: u64,
     pub producer: &'k [u8],
     pub name: &'k [u8],
@@ -47,9 +48,9 @@ pub struct SentMessage<'k> {
     pub id: StreamId,
 }
 
-impl<'k> SentMessage<'k> {
-    pub fn new(epoch: u64, message: &'k IdempotentMessage, id: StreamId) -> SentMessage<'k> {
-        SentMessage { epoch, producer: &message.producer, name: &message.name, id }
+impl<'k> TrackedMessage<'k> {
+    pub fn new(epoch: u64, message: &'k IdempotentMessage, id: StreamId) -> TrackedMessage<'k> {
+        TrackedMessage { epoch, producer: &message.producer, name: &message.name, id }
     }
 
     pub fn message(self) -> IdempotentMessage {
@@ -58,7 +59,7 @@ impl<'k> SentMessage<'k> {
 
     /// Returns whether the producer and message names are short enough to fit in an element key.
     pub fn fits_in_element_key(self) -> bool {
-        self.producer.len() + self.name.len() <= LONGEST_MESSAGE
+        self.producer.len() + self.name.len() <= MAX_MESSAGE_ID_LENGTH
     }
 
     pub fn key_suffix(self, by: MessageIndex) -> Vec<u8> {
@@ -78,15 +79,15 @@ impl<'k> SentMessage<'k> {
 
     /// Completes a message parsed from a key suffix using the element's value. Returns `None` if
     /// the value is malformed.
-    pub fn with_value(self, by: MessageIndex, value: &[u8]) -> Option<SentMessage<'k>> {
+    pub fn with_value(self, by: MessageIndex, value: &[u8]) -> Option<TrackedMessage<'k>> {
         match by {
-            MessageIndex::Name => Some(SentMessage { id: parse_sortable_id(value)?, ..self }),
+            MessageIndex::Name => Some(TrackedMessage { id: parse_sortable_id(value)?, ..self }),
             _ => value.is_empty().then_some(self),
         }
     }
 
     /// Parses a key suffix from one of the message indexes. Returns `None` for any other suffix.
-    pub fn parse(suffix: &'k [u8]) -> Option<(MessageIndex, SentMessage<'k>)> {
+    pub fn parse(suffix: &'k [u8]) -> Option<(MessageIndex, TrackedMessage<'k>)> {
         let (kind, rest) = suffix.split_first()?;
         let by = MessageIndex::ALL.into_iter().find(|by| *by as u8 == *kind)?;
         let (epoch, mut rest) = rest.split_first_chunk()?;
@@ -99,27 +100,27 @@ impl<'k> SentMessage<'k> {
         if by == MessageIndex::Producer {
             id = parse_sortable_id(rest.split_off(..StreamId::LENGTH)?)?;
         }
-        Some((by, SentMessage { epoch: u64::from_be_bytes(*epoch), producer, name: rest, id }))
+        Some((by, TrackedMessage { epoch: u64::from_be_bytes(*epoch), producer, name: rest, id }))
     }
 
     /// Returns the key range of expired messages: those from earlier epochs and those with IDs
     /// below `oldest`.
-    pub fn expired_range(epoch: u64, oldest: StreamId) -> Suffixes {
-        (MessageIndex::Age.prefix(0), SentMessage::unexpired_range(epoch, oldest).0)
+    pub fn expired_key_range(epoch: u64, oldest: StreamId) -> Suffixes {
+        (MessageIndex::Age.prefix(0), TrackedMessage::unexpired_key_range(epoch, oldest).0)
     }
 
     /// Returns the key range of unexpired messages: those in `epoch` with IDs of at least `oldest`.
-    pub fn unexpired_range(epoch: u64, oldest: StreamId) -> Suffixes {
+    pub fn unexpired_key_range(epoch: u64, oldest: StreamId) -> Suffixes {
         from_id(MessageIndex::Age.prefix(epoch), oldest)
     }
 
     /// Returns the key range of one producer's messages with IDs of at least `oldest`.
-    pub fn producer_range(epoch: u64, producer: &[u8], oldest: StreamId) -> Suffixes {
+    pub fn producer_key_range(epoch: u64, producer: &[u8], oldest: StreamId) -> Suffixes {
         from_id([MessageIndex::Producer.prefix(epoch), sized(producer)].concat(), oldest)
     }
 
     /// Returns the key range of all messages in `epoch`, grouped by producer.
-    pub fn all_producers_range(epoch: u64) -> Suffixes {
+    pub fn all_producers_key_range(epoch: u64) -> Suffixes {
         (MessageIndex::Producer.prefix(epoch), prefix_end(MessageIndex::Producer.prefix(epoch)))
     }
 }

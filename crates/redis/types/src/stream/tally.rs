@@ -6,7 +6,7 @@ use super::elements::decode_consumer;
 use super::{
     Block, ElementKey, MessageIndex, PendingElement, PendingList, Stream, StreamId, group,
 };
-use crate::elements::{CollectionInconsistency, MultisetChecksum, require};
+use crate::elements::{CollectionInconsistency, MultisetChecksum, ensure_consistent};
 
 const MALFORMED: CollectionInconsistency = "it has a malformed element";
 
@@ -41,7 +41,7 @@ impl StreamConsistencyCheck {
     ) -> Result<(), CollectionInconsistency> {
         match ElementKey::parse(suffix).ok_or(MALFORMED)? {
             ElementKey::State => {
-                let state = Stream::from_state(value).ok_or(MALFORMED)?;
+                let state = Stream::from_encoded_state(value).ok_or(MALFORMED)?;
                 self.state = Some((state.count(), state.block_count()));
             }
             ElementKey::Block(first_id) => {
@@ -60,7 +60,7 @@ impl StreamConsistencyCheck {
                 self.owners.subtract(&[list.group, &[0], pending.consumer]);
                 if self.groups.get(list.group).is_some_and(|(_, is_ordered)| *is_ordered) {
                     let delivery = ElementKey::Delivery(list, pending.delivered_at, id);
-                    self.deliveries.add(&[&delivery.suffix()], 1);
+                    self.deliveries.add(&[&delivery.key_suffix()], 1);
                 }
             }
             ElementKey::Delivery(list, ..) if self.is_current(list) => {
@@ -86,9 +86,9 @@ impl StreamConsistencyCheck {
     }
 
     fn add_piece(&mut self, piece: Block<'_>) -> Result<(), CollectionInconsistency> {
-        require(self.last_id < Some(piece.first_id), "its blocks of entries overlap")?;
+        ensure_consistent(self.last_id < Some(piece.first_id), "its blocks of entries overlap")?;
         self.last_id = piece.live_entries().last().map(|entry| entry.id).or(self.last_id);
-        self.entries += piece.count();
+        self.entries += piece.live_entry_count();
         if !piece.is_first_piece() {
             let joined = self.block.as_mut().and_then(|block| block.join(&piece));
             return joined.ok_or("a piece of a block of entries is missing");
@@ -99,7 +99,10 @@ impl StreamConsistencyCheck {
     }
 
     fn check_block(&self) -> Result<(), CollectionInconsistency> {
-        require(self.block.as_ref().is_none_or(|block| block.count() > 0), "it has an empty block")
+        ensure_consistent(
+            self.block.as_ref().is_none_or(|block| block.live_entry_count() > 0),
+            "it has an empty block",
+        )
     }
 
     /// Returns whether the pending list belongs to the current generation of an existing group.
@@ -109,14 +112,17 @@ impl StreamConsistencyCheck {
 
     pub(crate) fn finish(self) -> Result<(), CollectionInconsistency> {
         let has_all = self.state.ok_or("its counters are missing")? == (self.entries, self.blocks);
-        require(has_all, "its length differs from the number of its entries")?;
+        ensure_consistent(has_all, "its length differs from the number of its entries")?;
         self.check_block()?;
-        require(self.unowned.is_empty(), "it has pending entries of no group")?;
-        require(
-            self.messages.is_balanced(),
+        ensure_consistent(self.unowned.is_empty(), "it has pending entries of no group")?;
+        ensure_consistent(
+            self.messages.is_zero(),
             "the messages of its producers and their indexes differ",
         )?;
-        require(self.owners.is_balanced(), "its consumers and its pending entries differ")?;
-        require(self.deliveries.is_balanced(), "its pending entries and their index by time differ")
+        ensure_consistent(self.owners.is_zero(), "its consumers and its pending entries differ")?;
+        ensure_consistent(
+            self.deliveries.is_zero(),
+            "its pending entries and their index by time differ",
+        )
     }
 }

@@ -52,7 +52,8 @@ fn blocks_end_where_redis_ends_them() {
         let value = vec![b'x'; length];
         (1..=300).for_each(|millis| stream.append(id(millis, 0), &[b"f", &value]));
         assert_eq!(stream.block_count(), blocks, "{length}");
-        let precision = TrimPrecision::Blocks { limit: Some(BlockSize::LARGEST.trim_limit()) };
+        let precision =
+            TrimPrecision::Blocks { limit: Some(BlockSizeLimits::LARGEST.trim_limit()) };
         assert_eq!(
             stream.trim(TrimOptions { threshold: TrimThreshold::Length(100), precision }),
             trimmed
@@ -79,15 +80,15 @@ fn approximate_trimming_has_a_limit() {
 fn ids_of_new_entries() {
     let mut stream = Stream::default();
     assert_eq!(stream.next_id(RequestedId::InMillisecond(0), 9), Ok(id(0, 1)));
-    assert_eq!(stream.next_id(RequestedId::Given(id(0, 0)), 9), Err(AddError::NotHigher));
+    assert_eq!(stream.next_id(RequestedId::Given(id(0, 0)), 9), Err(IdAssignmentError::NotHigher));
     stream.last_id = id(5, u64::MAX);
     assert_eq!(stream.next_id(RequestedId::Automatic, 9), Ok(id(9, 0)));
     assert_eq!(stream.next_id(RequestedId::Automatic, 5), Ok(id(6, 0)));
-    assert_eq!(stream.next_id(RequestedId::InMillisecond(5), 9), Err(AddError::NotHigher));
-    assert_eq!(stream.next_id(RequestedId::InMillisecond(4), 9), Err(AddError::NotHigher));
+    assert_eq!(stream.next_id(RequestedId::InMillisecond(5), 9), Err(IdAssignmentError::NotHigher));
+    assert_eq!(stream.next_id(RequestedId::InMillisecond(4), 9), Err(IdAssignmentError::NotHigher));
     assert_eq!(stream.next_id(RequestedId::InMillisecond(7), 9), Ok(id(7, 0)));
     stream.last_id = StreamId::MAX;
-    assert_eq!(stream.next_id(RequestedId::Automatic, 9), Err(AddError::Exhausted));
+    assert_eq!(stream.next_id(RequestedId::Automatic, 9), Err(IdAssignmentError::Exhausted));
     assert_eq!(RequestedId::parse(b"7-*"), Ok(RequestedId::InMillisecond(7)));
     assert_eq!(RequestedId::parse(b"-*"), Err(IdError::Invalid));
 }
@@ -97,7 +98,7 @@ fn consumers_keep_their_pending_entries() {
     let mut group = Group { entries_read: Some(3), last_id: id(9, 9), ..Group::default() };
     for name in [b"m", b"z", b"a"] {
         let place = group.find_consumer(name).unwrap_err();
-        group.insert(place, name, 50);
+        group.create_consumer_at(place, name, 50);
         let millis = u64::from(name[0]);
         let pending =
             PendingEntry { consumer: place, delivered_at: 600 - millis as i64, deliveries: 1 };
@@ -121,7 +122,7 @@ fn consumers_keep_their_pending_entries() {
     let object = stream.clone().into_object();
     assert_eq!(Stream::from_object(object).map(|stream| stored(&stream)), Some(bytes));
 
-    assert_eq!(group.remove(1), 1);
+    assert_eq!(group.remove_consumer_at(1), 1);
     assert_eq!(owners(&group), [expected[0].clone(), expected[2].clone()]);
     assert_eq!(group.pending_counts(), [1, 1]);
 }
@@ -132,17 +133,17 @@ fn a_group_knows_its_lag_unless_entries_ahead_are_deleted() {
     (1..=5).for_each(|millis| stream.append(id(millis, 0), &[b"f", b"v"]));
     let mut group = Group::default();
     assert_eq!(StreamBounds::from_stream(&stream).lag(&group), Some(5));
-    StreamBounds::from_stream(&stream).advance(&mut group, id(1, 0));
-    StreamBounds::from_stream(&stream).advance(&mut group, id(2, 0));
+    StreamBounds::from_stream(&stream).record_delivery(&mut group, id(1, 0));
+    StreamBounds::from_stream(&stream).record_delivery(&mut group, id(2, 0));
     assert_eq!(
         (group.entries_read, StreamBounds::from_stream(&stream).lag(&group)),
         (Some(2), Some(3))
     );
     stream.delete(id(4, 0));
     assert_eq!(StreamBounds::from_stream(&stream).lag(&group), None);
-    StreamBounds::from_stream(&stream).advance(&mut group, id(3, 0));
+    StreamBounds::from_stream(&stream).record_delivery(&mut group, id(3, 0));
     assert_eq!(group.entries_read, None);
-    StreamBounds::from_stream(&stream).advance(&mut group, id(5, 0));
+    StreamBounds::from_stream(&stream).record_delivery(&mut group, id(5, 0));
     assert_eq!(
         (group.entries_read, StreamBounds::from_stream(&stream).lag(&group)),
         (Some(5), Some(0))
@@ -163,7 +164,7 @@ fn trimmed_entries_do_not_count_as_lag() {
     let mut stream = Stream::default();
     (1..=5).for_each(|millis| stream.append(id(millis, 0), &[b"f", b"v"]));
     let mut group = Group::default();
-    StreamBounds::from_stream(&stream).advance(&mut group, id(1, 0));
+    StreamBounds::from_stream(&stream).record_delivery(&mut group, id(1, 0));
     for (length, lag) in [(4, 4), (1, 1), (0, 0)] {
         stream.trim(exact(TrimThreshold::Length(length)));
         assert_eq!(StreamBounds::from_stream(&stream).lag(&group), Some(lag));
@@ -258,7 +259,7 @@ proptest! {
     #[test]
     fn any_bytes_can_be_read(bytes: Vec<u8>, pack: Vec<u8>) {
         let mut stream = vec![0; 40];
-        stream.extend(listpack::empty());
+        stream.extend(listpack::new_empty());
         stream.extend_from_slice(&[0; 16]);
         stream.extend_from_slice(&(pack.len() as u32 + 7).to_le_bytes());
         stream.extend_from_slice(&[0, 0]);

@@ -31,8 +31,8 @@ impl TrimOptions {
 
     /// Returns whether exact trimming keeps any entry of `piece`. `remaining` is the number of
     /// entries in this and all later pieces, and is reduced by this piece's count.
-    pub fn keeps_any_entry_in(self, piece: &Block<'_>, remaining: &mut usize) -> bool {
-        *remaining = remaining.saturating_sub(piece.count());
+    pub fn keeps_any_entry(self, piece: &Block<'_>, remaining: &mut usize) -> bool {
+        *remaining = remaining.saturating_sub(piece.live_entry_count());
         match self.threshold {
             TrimThreshold::Length(length) => *remaining < length,
             TrimThreshold::Id(id) => piece.live_entries().any(|entry| entry.id >= id),
@@ -112,7 +112,8 @@ impl Stream<'_> {
 
     /// Removes the first block if the trim covers all of it, and returns whether it was removed.
     pub fn trim_whole_block(&mut self, trimming: &mut TrimProgress) -> bool {
-        let removed = self.block_after(StreamId::MIN).filter(|block| trimming.removes(block));
+        let removed =
+            self.next_block_summary(StreamId::MIN).filter(|block| trimming.removes(block));
         let Some(block) = removed else { return false };
         self.remove_block(block.first_id);
         true

@@ -2,11 +2,11 @@
 //! bytes.
 
 use super::value_type::{ModuleType, ValueType};
-use super::{Collection, RedisConvertible, ScatterOutcome, expiring_hash_record};
+use super::{Collection, RedisConvertible, ValueSplitOutcome, encode_expiring_hash};
 use crate::elements::{CompactEncoding, Element, ElementSink, PrimaryPartRange};
 use crate::module::{ChunkLoader, DataType};
 use crate::rdb::{self, ModuleField, ModuleReader, Object};
-use crate::validity::{ValueDefect, require};
+use crate::validity::{ValueValidationError, ensure_valid};
 
 /// Descriptive metadata about a value type, for use by commands and tools.
 #[derive(Clone, Copy, Debug)]
@@ -65,8 +65,8 @@ pub(super) enum TypeFunctions {
 /// Type-erased versions of the [`RedisConvertible`] methods, which operate on packed bytes.
 pub(super) struct CollectionFunctions {
     pub encoding: fn(&[u8]) -> Option<&'static str>,
-    pub admit: fn(Vec<u8>) -> Result<Vec<u8>, ValueDefect>,
-    pub scatter: fn(&[u8], &mut ElementSink<'_>) -> Option<ScatterOutcome>,
+    pub admit: fn(Vec<u8>) -> Result<Vec<u8>, ValueValidationError>,
+    pub scatter: fn(&[u8], &mut ElementSink<'_>) -> Option<ValueSplitOutcome>,
     pub unpack: fn(&[u8]) -> Option<Object>,
     pub pack: fn(Object) -> Option<Vec<u8>>,
     pub parts: PrimaryPartRange,
@@ -99,13 +99,13 @@ impl TypeDescriptor {
         let functions = TypeFunctions::Collection(CollectionFunctions {
             encoding: |bytes| C::decode(bytes).map(|value| value.encoding()),
             admit: |mut bytes| {
-                let value = C::decode(&bytes).ok_or(ValueDefect::Malformed)?;
-                require(is_canonical(&value, &bytes), ValueDefect::Malformed)?;
+                let value = C::decode(&bytes).ok_or(ValueValidationError::Malformed)?;
+                ensure_valid(is_canonical(&value, &bytes), ValueValidationError::Malformed)?;
                 bytes.clear();
                 value.admit()?.encode(&mut bytes);
                 Ok(bytes)
             },
-            scatter: |bytes, put| Some(ScatterOutcome::from_collection(&C::decode(bytes)?, put)),
+            scatter: |bytes, put| Some(ValueSplitOutcome::from_collection(&C::decode(bytes)?, put)),
             unpack: |bytes| C::decode(bytes).map(C::into_object),
             pack: |object| {
                 let mut bytes = Vec::new();
@@ -145,7 +145,7 @@ impl TypeDescriptor {
 fn is_canonical<C: Collection>(value: &C, bytes: &[u8]) -> bool {
     let mut again = Vec::with_capacity(bytes.len());
     value.encode(&mut again);
-    match expiring_hash_record(C::TYPE.tag(), bytes, None) {
+    match encode_expiring_hash(C::TYPE.tag(), bytes, None) {
         Some((bytes, _)) => bytes == again,
         None => bytes == again,
     }

@@ -16,7 +16,7 @@ fn stored_stream(last_id: u64, block: &[u8]) -> Vec<u8> {
 /// Builds a listpack from the space-separated `items`. A leading `'` forces an item to be stored as
 /// a string.
 fn block(items: &str) -> Vec<u8> {
-    let mut pack = listpack::empty();
+    let mut pack = listpack::new_empty();
     let items = items.split(' ').map(|word| match word.strip_prefix('\'') {
         Some(text) => Item::Text(text.as_bytes()),
         None => Item::from_bytes(word.as_bytes()),
@@ -28,8 +28,8 @@ fn block(items: &str) -> Vec<u8> {
 /// Asserts that a stored value round-trips through every format, and returns it in decoded form.
 fn read_back(value_type: ValueType, stored: &[u8]) -> Object {
     let object = types::unpack(value_type.tag(), stored).unwrap();
-    assert_eq!(check(&object), Ok(()));
-    let admitted = types::validate_stored(value_type.tag(), stored.to_vec()).unwrap();
+    assert_eq!(validate_object(&object), Ok(()));
+    let admitted = types::validate_stored_value(value_type.tag(), stored.to_vec()).unwrap();
     assert_eq!(types::unpack(value_type.tag(), &admitted).as_ref(), Some(&object));
     let decoded = rdb::decode(&rdb::encode(&object), usize::MAX).unwrap();
     assert_eq!(decoded, object);
@@ -44,23 +44,23 @@ fn all_formats_refuse_the_same_values() {
     // The group `g` has the consumer `c`, and a pending entry with the id 0-0.
     let zero_is_pending = [&[0; 40][..], &block("g 0 0 -1 1 c 5 5 1 0 0 0 5 1")].concat();
     for (value_type, stored, defect) in [
-        (Stream, zero_is_pending, ValueDefect::UnorderedIds),
-        (List, b"\0\0\0\0".to_vec(), ValueDefect::Empty),
-        (Set, b"\x01\x02\x01a\x01a".to_vec(), ValueDefect::RepeatedName),
-        (SortedSet, b"\0\x01\0\0\0\0\0\0\xf8\x7f\x01a".to_vec(), ValueDefect::NotANumber),
-        (Hash, b"\0\x02\x01\x01ab\x01\x01ac".to_vec(), ValueDefect::RepeatedName),
-        (Stream, stream(5, "1 0 0 0 2 0 0 3"), ValueDefect::EntryWithoutFields),
-        (Stream, stream(5, "1 0 1 f 0 0 0 0 0 4"), ValueDefect::EntryWithoutFields),
-        (Stream, stream(4, "1 0 1 f 0 2 0 0 v 4"), ValueDefect::UnorderedIds),
-        (Stream, stream(6, "2 0 1 f 0 2 1 0 v 4 2 0 0 v 4"), ValueDefect::Malformed),
+        (Stream, zero_is_pending, ValueValidationError::UnorderedIds),
+        (List, b"\0\0\0\0".to_vec(), ValueValidationError::Empty),
+        (Set, b"\x01\x02\x01a\x01a".to_vec(), ValueValidationError::RepeatedName),
+        (SortedSet, b"\0\x01\0\0\0\0\0\0\xf8\x7f\x01a".to_vec(), ValueValidationError::NotANumber),
+        (Hash, b"\0\x02\x01\x01ab\x01\x01ac".to_vec(), ValueValidationError::RepeatedName),
+        (Stream, stream(5, "1 0 0 0 2 0 0 3"), ValueValidationError::EntryWithoutFields),
+        (Stream, stream(5, "1 0 1 f 0 0 0 0 0 4"), ValueValidationError::EntryWithoutFields),
+        (Stream, stream(4, "1 0 1 f 0 2 0 0 v 4"), ValueValidationError::UnorderedIds),
+        (Stream, stream(6, "2 0 1 f 0 2 1 0 v 4 2 0 0 v 4"), ValueValidationError::Malformed),
         // Redis 8.8 rejects an entry count that is encoded as a string.
-        (Stream, stream(5, "'1 0 1 f 0 2 0 0 v 4"), ValueDefect::Malformed),
+        (Stream, stream(5, "'1 0 1 f 0 2 0 0 v 4"), ValueValidationError::Malformed),
     ] {
         let tag = value_type.tag();
         let shown = stored.escape_ascii().to_string();
         let object = types::unpack(tag, &stored).unwrap();
-        assert_eq!(types::validate_stored(tag, stored), Err(defect), "{shown}");
-        assert_eq!(check(&object), Err(defect), "{shown}");
+        assert_eq!(types::validate_stored_value(tag, stored), Err(defect), "{shown}");
+        assert_eq!(validate_object(&object), Err(defect), "{shown}");
         assert!(rdb::decode(&rdb::encode(&object), usize::MAX).is_err(), "{shown}");
         assert_eq!(types::pack(object), Err(defect), "{shown}");
     }

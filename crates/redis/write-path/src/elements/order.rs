@@ -8,7 +8,7 @@ use std::cell::Cell;
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
-use aryavarth::{Effect, Operation, ValueTag, WriteBatch};
+use aryavarth::{Operation, ValueTag, WriteBatch, WriteEffect};
 use aryavarth_types::elements::CollectionId;
 
 use super::{ById, KEYSPACE};
@@ -22,7 +22,7 @@ type OperationPosition = (BatchNumber, usize);
 type Keys = BTreeMap<Box<[u8]>, Change>;
 
 #[derive(Debug, Default)]
-pub(super) struct RecordOrder(ById<Collection>);
+pub(super) struct SortedChangeIndex(ById<Collection>);
 
 #[derive(Debug, Default)]
 struct Collection {
@@ -45,17 +45,18 @@ struct Change {
     stored: Cell<Option<(u64, u8)>>,
 }
 
-fn elements(effect: Effect<'_>) -> u64 {
+fn elements(effect: WriteEffect<'_>) -> u64 {
     match effect {
-        Effect::Set { value: [count, ..], tag: ValueTag::BLOCK, .. } => (*count).into(),
-        effect => (effect != Effect::Remove).into(),
+        WriteEffect::Set { value: [count, ..], tag: ValueTag::BLOCK, .. } => (*count).into(),
+        effect => (effect != WriteEffect::Remove).into(),
     }
 }
 
 impl Collection {
-    fn insert(&mut self, place: OperationPosition, key: &[u8], effect: Effect<'_>) {
+    fn insert(&mut self, place: OperationPosition, key: &[u8], effect: WriteEffect<'_>) {
         let Collection { set, removed, .. } = self;
-        let (to, from) = if effect == Effect::Remove { (removed, set) } else { (set, removed) };
+        let (to, from) =
+            if effect == WriteEffect::Remove { (removed, set) } else { (set, removed) };
         from.remove(key);
         to.insert(key.into(), Change { place, stored: Cell::new(None) });
     }
@@ -74,17 +75,17 @@ impl<'b> UncommittedBatches<'b> {
     }
 }
 
-impl RecordOrder {
+impl SortedChangeIndex {
     /// Adds a change from the newest batch, which may have replaced an earlier operation at the
     /// same position.
-    pub fn add(&mut self, place: OperationPosition, key: &[u8], effect: Effect<'_>) {
+    pub fn add(&mut self, place: OperationPosition, key: &[u8], effect: WriteEffect<'_>) {
         let Some(id) = CollectionId::from_element_key(key) else { return };
         let collection = self.0.entry(id).or_default();
         collection.widest = elements(effect).max(collection.widest);
         if collection.places.back().is_none_or(|last| *last < place) {
             collection.places.push_back(place);
         } else if collection.places.get(collection.sorted).is_none_or(|first| place < *first)
-            && (effect == Effect::Remove || !collection.removed.is_empty())
+            && (effect == WriteEffect::Remove || !collection.removed.is_empty())
         {
             // Reindex the record, because a removal may have replaced a value, or vice versa.
             collection.insert(place, key, effect);
@@ -94,7 +95,11 @@ impl RecordOrder {
     /// Merges a collection's latest changes into its sorted maps, and returns whether it has any
     /// changes. This is done lazily because most collections are not read again before their
     /// changes commit.
-    pub fn sort(&mut self, id: CollectionId, batches: UncommittedBatches<'_>) -> bool {
+    pub fn sort_collection_changes(
+        &mut self,
+        id: CollectionId,
+        batches: UncommittedBatches<'_>,
+    ) -> bool {
         let Some(collection) = self.0.get_mut(&id) else { return false };
         while let Some(&place) = collection.places.get(collection.sorted) {
             let Operation { key, effect, .. } = batches.operation(place);
@@ -111,14 +116,14 @@ impl RecordOrder {
     }
 
     /// Adds the changes of a batch that is newer than all others.
-    pub fn add_all(&mut self, number: BatchNumber, batch: &WriteBatch) {
+    pub fn add_batch(&mut self, number: BatchNumber, batch: &WriteBatch) {
         for (at, it) in batch.operations().enumerate().filter(|(_, it)| it.keyspace == KEYSPACE) {
             self.add((number, at), it.key, it.effect);
         }
     }
 
     /// Removes the changes of the oldest batch.
-    pub fn retire(&mut self, number: BatchNumber, batch: &WriteBatch) {
+    pub fn remove_completed_batch(&mut self, number: BatchNumber, batch: &WriteBatch) {
         for Operation { key, .. } in batch.operations().filter(|it| it.keyspace == KEYSPACE) {
             let Some(id) = CollectionId::from_element_key(key) else { continue };
             let Some(Collection { set, removed, places, sorted, .. }) = self.0.get_mut(&id) else {
@@ -139,7 +144,7 @@ impl RecordOrder {
         }
     }
 
-    pub fn changes_of<'s>(
+    pub fn collection_changes<'s>(
         &'s self,
         state: &'s QueueState,
         id: CollectionId,
@@ -196,8 +201,8 @@ impl<'s> ChangedRecords<'s> {
     fn record(self, change: &'s Change) -> ChangedRecord<'s> {
         let Operation { key, effect, .. } = self.operation(change.place);
         let (value, is_block) = match effect {
-            Effect::Set { value, tag, .. } => (value, tag == ValueTag::BLOCK),
-            Effect::Remove => (&[][..], false),
+            WriteEffect::Set { value, tag, .. } => (value, tag == ValueTag::BLOCK),
+            WriteEffect::Remove => (&[][..], false),
         };
         ChangedRecord { key, value, is_block, elements: elements(effect), change }
     }
@@ -207,7 +212,7 @@ impl<'s> ChangedRecords<'s> {
         self.collection.places.back().map(|(number, _)| self.state.id(*number))
     }
 
-    pub fn has_removed(self) -> bool {
+    pub fn has_removed_records(self) -> bool {
         !self.collection.removed.is_empty()
     }
 
@@ -221,19 +226,19 @@ impl<'s> ChangedRecords<'s> {
     }
 
     /// Returns the written record with the greatest key that is less than or equal to `key`.
-    pub fn floor(self, key: &[u8]) -> Option<ChangedRecord<'s>> {
+    pub fn find_at_or_before(self, key: &[u8]) -> Option<ChangedRecord<'s>> {
         let last = self.collection.set.range::<[u8], _>((Unbounded, Included(key))).next_back();
         last.map(|(_, change)| self.record(change))
     }
 
-    pub fn written_in_range(
+    pub fn writes_in_range(
         self,
         range: (&[u8], &[u8]),
     ) -> impl DoubleEndedIterator<Item = ChangedRecord<'s>> + use<'s> {
         self.between(&self.collection.set, range)
     }
 
-    pub fn removed_in_range(
+    pub fn removals_in_range(
         self,
         range: (&[u8], &[u8]),
     ) -> impl Iterator<Item = ChangedRecord<'s>> + use<'s> {
@@ -250,13 +255,13 @@ impl<'s> ChangedRecords<'s> {
 
     /// Returns the number of indexes to draw from when sampling an element at random. Each
     /// uncommitted element has exactly one index, and some indexes are unused.
-    pub fn sample_space(self) -> u64 {
+    pub fn sample_space_size(self) -> u64 {
         self.collection.places.len() as u64 * self.collection.widest
     }
 
     /// Returns the record and the element position for the sample index `lot`, or `None` if that
     /// index is unused.
-    pub fn sample_at(self, lot: u64) -> Option<(ChangedRecord<'s>, usize)> {
+    pub fn record_at_sample_index(self, lot: u64) -> Option<(ChangedRecord<'s>, usize)> {
         let Collection { set, places, widest, .. } = self.collection;
         let place = *places.get(lot.checked_div(*widest)? as usize)?;
         let number = lot % widest;

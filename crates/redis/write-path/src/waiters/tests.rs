@@ -32,7 +32,7 @@ fn pending(name: &str) -> WaitCondition {
 /// Serves the next written key, and returns it with the sequence numbers of the commands that would
 /// be rerun.
 fn serve(waiters: &mut Waiters, found: Option<ValueType>) -> Option<(String, Vec<WaitSequence>)> {
-    let mut written = waiters.pop_written_key()?;
+    let mut written = waiters.pop_ready_key()?;
     let mut served = Vec::new();
     while let Some(waiter) = waiters.next_waiter(&mut written, found) {
         served.push(waiter.arrival);
@@ -43,25 +43,25 @@ fn serve(waiters: &mut Waiters, found: Option<ValueType>) -> Option<(String, Vec
 #[test]
 fn waiters_are_served_in_arrival_order_and_keys_in_write_order() {
     let mut waiters = Waiters::default();
-    waiters.mark_written(DATABASE, b"a", WakeReason::Any);
+    waiters.mark_key_ready(DATABASE, b"a", WakeReason::Any);
     assert!(!waiters.has_ready_keys(), "no command waits");
     let list = Some(ValueType::List);
     let [one, two, three] =
         ["ab", "b", "aa"].map(|keys| join(&mut waiters, keys, WaitCondition::List));
     assert_eq!(waiters.key_count(), 2);
     for key in [b"b", b"a", b"b", b"c"] {
-        waiters.mark_written(DATABASE, key, WakeReason::Any);
-        waiters.mark_written(OTHER, key, WakeReason::Any);
+        waiters.mark_key_ready(DATABASE, key, WakeReason::Any);
+        waiters.mark_key_ready(OTHER, key, WakeReason::Any);
     }
     assert_eq!(serve(&mut waiters, list), Some(("b".into(), vec![one.arrival, two.arrival])));
     waiters.remove(&one);
     assert_eq!(serve(&mut waiters, list), Some(("a".into(), vec![three.arrival])));
     assert_eq!(serve(&mut waiters, list), None);
-    waiters.mark_written(DATABASE, b"b", WakeReason::Any);
+    waiters.mark_key_ready(DATABASE, b"b", WakeReason::Any);
     assert_eq!(serve(&mut waiters, Some(ValueType::Hash)), Some(("b".into(), Vec::new())));
     [one, two, three].iter().for_each(|waiter| waiters.remove(waiter));
     assert_eq!(waiters.key_count(), 0);
-    waiters.mark_written(DATABASE, b"b", WakeReason::Any);
+    waiters.mark_key_ready(DATABASE, b"b", WakeReason::Any);
     assert!(!waiters.has_ready_keys());
 }
 
@@ -75,11 +75,11 @@ fn group_readers_are_rerun_even_if_their_stream_is_replaced() {
         (Some(ValueType::String), vec![member.arrival]),
         (Some(ValueType::Stream), vec![reader.arrival, member.arrival]),
     ] {
-        waiters.mark_written(DATABASE, b"s", WakeReason::Any);
+        waiters.mark_key_ready(DATABASE, b"s", WakeReason::Any);
         assert_eq!(serve(&mut waiters, found), Some(("s".into(), served)));
     }
     waiters.remove(&member);
-    waiters.mark_written(DATABASE, b"s", WakeReason::Any);
+    waiters.mark_key_ready(DATABASE, b"s", WakeReason::Any);
     assert_eq!(serve(&mut waiters, None), Some(("s".into(), Vec::new())));
 }
 
@@ -88,14 +88,14 @@ fn changes_of_groups_concern_only_commands_that_take_pending_entries() {
     let mut waiters = Waiters::default();
     join(&mut waiters, "s", WaitCondition::Entries);
     join(&mut waiters, "s", group("z"));
-    waiters.mark_written(DATABASE, b"s", WakeReason::Pending);
+    waiters.mark_key_ready(DATABASE, b"s", WakeReason::Pending);
     assert!(!waiters.has_ready_keys());
     let taker = join(&mut waiters, "s", pending("a"));
-    waiters.mark_written(DATABASE, b"s", WakeReason::Pending);
+    waiters.mark_key_ready(DATABASE, b"s", WakeReason::Pending);
     assert!(waiters.has_ready_keys());
     waiters.remove(&taker);
     assert!(serve(&mut waiters, None).is_some());
-    waiters.mark_written(DATABASE, b"s", WakeReason::Pending);
+    waiters.mark_key_ready(DATABASE, b"s", WakeReason::Pending);
     assert!(!waiters.has_ready_keys());
 }
 
@@ -104,12 +104,12 @@ fn a_consumer_that_finds_nothing_skips_the_rest_of_its_group() {
     let mut waiters = Waiters::default();
     let awaited = [group("g"), group("g"), group("h"), group("g"), group("h")];
     let all = awaited.map(|awaited| join(&mut waiters, "s", awaited));
-    waiters.mark_written(DATABASE, b"s", WakeReason::Any);
-    let mut written = waiters.pop_written_key().unwrap();
+    waiters.mark_key_ready(DATABASE, b"s", WakeReason::Any);
+    let mut written = waiters.pop_ready_key().unwrap();
     let mut next = |skips: bool| {
         let waiter = waiters.next_waiter(&mut written, Some(ValueType::Stream))?;
         if skips {
-            written.skip_same_condition();
+            written.skip_equivalent_waiters();
         }
         Some(waiter.arrival)
     };
@@ -124,29 +124,29 @@ fn an_interrupted_wait_list_resumes_before_other_commands() {
     let mut waiters = Waiters::default();
     let list = Some(ValueType::List);
     let all = ["a", "a", "b"].map(|keys| join(&mut waiters, keys, WaitCondition::List));
-    [b"a", b"b"].iter().for_each(|key| waiters.mark_written(DATABASE, *key, WakeReason::Any));
+    [b"a", b"b"].iter().for_each(|key| waiters.mark_key_ready(DATABASE, *key, WakeReason::Any));
     assert!(
-        !waiters.have_priority_on(DATABASE, Some(b"a")),
+        !waiters.has_unserved_waiters(DATABASE, Some(b"a")),
         "they run before the next command anyway"
     );
-    let mut written = waiters.pop_written_key().unwrap();
+    let mut written = waiters.pop_ready_key().unwrap();
     assert_eq!(waiters.next_waiter(&mut written, list).unwrap().arrival, all[0].arrival);
-    waiters.interrupt(Some(written));
-    assert!(!waiters.has_ready_keys() && waiters.are_interrupted());
+    waiters.pause_serving(Some(written));
+    assert!(!waiters.has_ready_keys() && waiters.is_serving_paused());
     let preceded = [Some(&b"a"[..]), Some(b"b"), Some(b"c"), None];
     assert_eq!(
-        preceded.map(|key| waiters.have_priority_on(DATABASE, key)),
+        preceded.map(|key| waiters.has_unserved_waiters(DATABASE, key)),
         [true, true, false, true]
     );
     // A background job writes the key again.
-    waiters.mark_written(DATABASE, b"a", WakeReason::Any);
-    waiters.resume();
+    waiters.mark_key_ready(DATABASE, b"a", WakeReason::Any);
+    waiters.resume_serving();
     assert_eq!(serve(&mut waiters, list), Some(("a".into(), vec![all[1].arrival])));
     assert_eq!(serve(&mut waiters, list), Some(("b".into(), vec![all[2].arrival])));
     let both = vec![all[0].arrival, all[1].arrival];
     assert_eq!(serve(&mut waiters, list), Some(("a".into(), both)));
-    waiters.interrupt(None);
-    assert!(!waiters.are_interrupted(), "nothing is left");
+    waiters.pause_serving(None);
+    assert!(!waiters.is_serving_paused(), "nothing is left");
 }
 
 #[test]
@@ -179,10 +179,10 @@ fn waiters_move_along_with_their_database() {
     let mut waiters = Waiters::default();
     let waiter = join(&mut waiters, "a", WaitCondition::List);
     waiters.swap_keyspaces(DATABASE, OTHER);
-    assert_eq!(waiters.pop_written_key(), Some(WrittenKey::new(OTHER, b"a")));
-    waiters.mark_written(DATABASE, b"a", WakeReason::Any);
+    assert_eq!(waiters.pop_ready_key(), Some(ReadyKey::new(OTHER, b"a")));
+    waiters.mark_key_ready(DATABASE, b"a", WakeReason::Any);
     assert!(!waiters.has_ready_keys());
-    waiters.mark_written(OTHER, b"a", WakeReason::Any);
+    waiters.mark_key_ready(OTHER, b"a", WakeReason::Any);
     assert!(waiters.has_ready_keys());
     waiters.remove(&waiter);
     assert_eq!(waiters.key_count(), 0);
@@ -192,8 +192,8 @@ fn waiters_move_along_with_their_database() {
 fn keys_that_may_all_have_changed_are_served_in_their_order() {
     let mut waiters = Waiters::default();
     join(&mut waiters, "hgfedcba", WaitCondition::List);
-    waiters.mark_all_written();
-    let written = std::iter::from_fn(|| waiters.pop_written_key());
+    waiters.mark_all_keys_ready();
+    let written = std::iter::from_fn(|| waiters.pop_ready_key());
     let keys: Vec<u8> = written.flat_map(|written| written.key.into_vec()).collect();
     assert_eq!(keys, b"abcdefgh");
 }

@@ -33,7 +33,7 @@ impl ChangedItem {
             return Some(ChangedItem::Key(keyspace, key.into()));
         }
         let is_of_document =
-            PARTS.into_iter().any(|part| ElementRef { key, value: &[] }.is_in(part));
+            PARTS.into_iter().any(|part| ElementRef { key, value: &[] }.belongs_to_part(part));
         CollectionId::from_element_key(key).filter(|_| is_of_document).map(ChangedItem::Collection)
     }
 
@@ -42,6 +42,6 @@ impl ChangedItem {
     }
 }
 
-pub(crate) fn covers(schema: &Schema, key: &[u8]) -> bool {
+pub(crate) fn schema_covers_key(schema: &Schema, key: &[u8]) -> bool {
     schema.covers_key(key) && !is_reserved(key)
 }

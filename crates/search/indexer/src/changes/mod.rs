@@ -24,10 +24,10 @@ use aryavarth_topology::ELEMENTS;
 use aryavarth_types::elements::{CollectionPart, decode_owner};
 use parking_lot::{Mutex, RwLock};
 
-pub(crate) use self::changed::{ChangedItem, Key, covers};
+pub(crate) use self::changed::{ChangedItem, Key, schema_covers_key};
 pub(crate) use self::pending::{IndexInbox, PendingKeys, PendingMemory};
-use self::routes::Routes;
-pub(crate) use self::scan::{KEYS_PER_STEP, ScanProgress, scan_step};
+use self::routes::PrefixRoutes;
+pub(crate) use self::scan::{KEYS_PER_STEP, ScanProgress, scan_next_batch};
 use self::undelivered::UndeliveredChanges;
 use crate::error::Result;
 
@@ -37,7 +37,7 @@ const MAX_DIRECT_DELIVERIES: usize = 4;
 
 #[derive(Default)]
 pub(crate) struct ChangeRouter {
-    routes: RwLock<Routes>,
+    routes: RwLock<PrefixRoutes>,
     undelivered: Mutex<UndeliveredChanges>,
     /// Held during each step of the shared key scan, and while an index joins that scan.
     scanning: Mutex<()>,
@@ -56,20 +56,20 @@ impl Watcher for ChangeRouter {
             if write.0 != ELEMENTS.number
                 && routes.inboxes_for_key(write.1).nth(MAX_DIRECT_DELIVERIES).is_none()
             {
-                routes.deliver(write);
+                routes.route_change(write);
             } else if ChangedItem::from_write(write)
                 .is_some_and(|it| !self.undelivered.lock().add(it))
             {
                 match write.0 == ELEMENTS.number {
                     true => routes.invalidate_all(),
-                    false => routes.deliver(write),
+                    false => routes.route_change(write),
                 }
             }
         }
     }
 
     fn cleared(&self, keyspace: KeyspaceNumber) {
-        for mut pending in self.routes.read().all().map(|inbox| inbox.lock()) {
+        for mut pending in self.routes.read().all_inboxes().map(|inbox| inbox.lock()) {
             pending.has_gap |= keyspace == pending.keyspace;
         }
     }
@@ -88,7 +88,7 @@ impl ChangeRouter {
 
     /// Delivers queued changes to the indexes. On return, every change that the store reported
     /// before the call is either pending or already indexed.
-    pub fn deliver(&self, data: &Data) -> Result<()> {
+    pub fn deliver_changes(&self, data: &Data) -> Result<()> {
         let mut pass = self.undelivered.lock().begin_pass();
         loop {
             let Some(batch) = self.undelivered.lock().next_batch(&mut pass) else { return Ok(()) };
@@ -97,7 +97,9 @@ impl ChangeRouter {
             let snapshot = data.snapshot()?;
             for changed in batch {
                 match &changed {
-                    ChangedItem::Key(keyspace, key) => self.routes.read().deliver((*keyspace, key)),
+                    ChangedItem::Key(keyspace, key) => {
+                        self.routes.read().route_change((*keyspace, key))
+                    }
                     ChangedItem::Collection(id) => {
                         let owner = snapshot.get(
                             data.databases().elements_keyspace(),
@@ -112,7 +114,7 @@ impl ChangeRouter {
                                 .as_deref()
                                 .and_then(decode_owner)
                                 .into_iter()
-                                .for_each(|it| routes.deliver(it)),
+                                .for_each(|it| routes.route_change(it)),
                         }
                     }
                 }

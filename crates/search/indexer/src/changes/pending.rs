@@ -47,7 +47,7 @@ impl IndexInbox {
         }))
     }
 
-    pub fn source(&self) -> DocumentType {
+    pub fn document_type(&self) -> DocumentType {
         self.0.schema.source
     }
 
@@ -60,7 +60,7 @@ impl IndexInbox {
         self.0.pending.lock()
     }
 
-    pub fn scan(&self) -> MutexGuard<'_, ScanProgress> {
+    pub fn lock_scan_progress(&self) -> MutexGuard<'_, ScanProgress> {
         self.0.scan.lock()
     }
 
@@ -143,7 +143,7 @@ impl PendingKeys {
     }
 
     /// Removes and returns up to `most` keys. Taking all of them is a constant-time operation.
-    pub fn take(&mut self, most: usize) -> BTreeSet<Key> {
+    pub fn take_batch(&mut self, most: usize) -> BTreeSet<Key> {
         if most >= self.keys.len() {
             self.release(self.bytes);
             return std::mem::take(&mut self.keys);

@@ -8,12 +8,12 @@ use aryavarth_topology::reserved::is_reserved;
 use super::{IndexInbox, Key};
 
 #[derive(Default)]
-pub(super) struct Routes {
+pub(super) struct PrefixRoutes {
     all: Vec<IndexInbox>,
     by_length: BTreeMap<usize, BTreeMap<Key, Vec<IndexInbox>>>,
 }
 
-impl Routes {
+impl PrefixRoutes {
     pub fn add(&mut self, prefix: &[u8], inbox: &IndexInbox) {
         let prefixes = self.by_length.entry(prefix.len()).or_default();
         for list in [prefixes.entry(prefix.into()).or_default(), &mut self.all] {
@@ -35,13 +35,13 @@ impl Routes {
         }
     }
 
-    pub fn all(&self) -> impl Iterator<Item = &IndexInbox> {
+    pub fn all_inboxes(&self) -> impl Iterator<Item = &IndexInbox> {
         self.all.iter()
     }
 
     /// Marks every index as having missed changes, which forces it to be rebuilt.
     pub fn invalidate_all(&self) {
-        self.all().for_each(|inbox| inbox.lock().has_gap = true);
+        self.all_inboxes().for_each(|inbox| inbox.lock().has_gap = true);
     }
 
     /// Returns the indexes that cover `key`. An index appears once for each of its prefixes that
@@ -54,7 +54,7 @@ impl Routes {
             .flatten()
     }
 
-    pub fn deliver(&self, (keyspace, key): (KeyspaceNumber, &[u8])) {
+    pub fn route_change(&self, (keyspace, key): (KeyspaceNumber, &[u8])) {
         for mut pending in self.inboxes_for_key(key).map(IndexInbox::lock) {
             if pending.keyspace == keyspace {
                 pending.add(key.into());

@@ -33,7 +33,7 @@ fn positions() -> u64 {
 impl ScanProgress {
     /// Returns the progress of the scan as a percentage, which reaches 100 only when all found keys
     /// have been taken.
-    pub fn percent(&self) -> usize {
+    pub fn percent_complete(&self) -> usize {
         let is_done = self.left == 0 && self.found.is_empty();
         (99 - self.left * 99 / positions()) as usize + usize::from(is_done)
     }
@@ -43,7 +43,7 @@ impl ScanProgress {
     }
 
     /// Removes and returns up to `most` of the keys that the scan has found.
-    pub fn take(&mut self, most: usize) -> impl Iterator<Item = Key> + use<> {
+    pub fn take_batch(&mut self, most: usize) -> impl Iterator<Item = Key> + use<> {
         let taken = match self.found.len().saturating_sub(most) {
             0 => std::mem::take(&mut self.found),
             kept => self.found.split_off(kept),
@@ -66,30 +66,35 @@ impl ChangeRouter {
         // Free the old keys outside the lock, which blocks writers.
         drop(old);
         barrier().inspect_err(|_| inbox.lock().has_gap = true)?;
-        let running =
-            |other: &IndexInbox| Some(other.scan()).filter(|it| it.left > 0).map(|it| it.position);
+        let running = |other: &IndexInbox| {
+            Some(other.lock_scan_progress()).filter(|it| it.left > 0).map(|it| it.position)
+        };
         let position = self.inboxes().iter().find_map(running).unwrap_or(0);
-        *inbox.scan() = ScanProgress { position, left: positions(), found: Vec::new() };
+        *inbox.lock_scan_progress() =
+            ScanProgress { position, left: positions(), found: Vec::new() };
         Ok(())
     }
 
     /// Advances the scan by one step if this index has run out of keys. All other indexes at the
     /// same position receive their keys too.
-    pub fn scan_for(&self, inbox: &IndexInbox, keyspace: &Keyspace) -> Result<()> {
+    pub fn advance_scan_for_index(&self, inbox: &IndexInbox, keyspace: &Keyspace) -> Result<()> {
         let _scanning = self.scanning.lock();
-        let due = Some(inbox.scan()).filter(|it| it.left > 0 && it.found.is_empty());
+        let due = Some(inbox.lock_scan_progress()).filter(|it| it.left > 0 && it.found.is_empty());
         let Some(start) = due.map(|scan| scan.position) else { return Ok(()) };
         let mut found = Vec::new();
-        let next =
-            scan_step(keyspace, ScanPosition::from_number(start).unwrap_or_default(), &mut found)?;
+        let next = scan_next_batch(
+            keyspace,
+            ScanPosition::from_number(start).unwrap_or_default(),
+            &mut found,
+        )?;
         let end = next.map_or(positions(), ScanPosition::number);
         let is_here = |other: &&IndexInbox| {
             let is_of_keyspace = other.lock().keyspace == keyspace.number();
-            let scan = other.scan();
+            let scan = other.lock_scan_progress();
             is_of_keyspace && scan.left > 0 && scan.position == start
         };
         let mut riders = Vec::from_iter(self.inboxes().iter().filter(is_here).cloned());
-        riders.retain(|rider| rider.scan().found.len() < MAX_FOUND);
+        riders.retain(|rider| rider.lock_scan_progress().found.len() < MAX_FOUND);
         riders.sort();
         // Deliver the keys before advancing the position, because a checkpoint may copy the scan
         // state at any time.
@@ -97,25 +102,25 @@ impl ChangeRouter {
             let covering = Vec::from_iter(self.routes.read().inboxes_for_key(&key).cloned());
             for rider in covering
                 .iter()
-                .filter(|it| it.source() == source && riders.binary_search(it).is_ok())
+                .filter(|it| it.document_type() == source && riders.binary_search(it).is_ok())
             {
-                rider.scan().add([&*key]);
+                rider.lock_scan_progress().add([&*key]);
             }
         }
-        for mut scan in riders.iter().map(IndexInbox::scan) {
+        for mut scan in riders.iter().map(IndexInbox::lock_scan_progress) {
             (scan.position, scan.left) = (end % positions(), scan.left.saturating_sub(end - start));
         }
         Ok(())
     }
 
     fn inboxes(&self) -> Vec<IndexInbox> {
-        self.routes.read().all().cloned().collect()
+        self.routes.read().all_inboxes().cloned().collect()
     }
 }
 
 /// Scans one batch of keys and adds the hashes and JSON documents to `found`. Returns the next
 /// position, or `None` at the end.
-pub(crate) fn scan_step(
+pub(crate) fn scan_next_batch(
     keyspace: &Keyspace,
     position: ScanPosition,
     found: &mut Vec<(Key, DocumentType)>,

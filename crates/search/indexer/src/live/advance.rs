@@ -14,8 +14,8 @@ use super::{LiveIndex, Phase, State};
 use crate::changes::{KEYS_PER_STEP, Key, PendingKeys};
 use crate::document_snapshot::DocumentSnapshot;
 use crate::error::{IndexerError, Result};
-use crate::key_memory::KeyMemory;
-use crate::supervisor::Supervisor;
+use crate::key_memory::KeyMemoryMeter;
+use crate::supervisor::IndexingContext;
 
 /// Maximum number of failed keys that are logged for each kind of failure, until the index is next
 /// rebuilt.
@@ -24,10 +24,10 @@ const MAX_LOGGED: usize = 20;
 impl LiveIndex {
     /// Performs one step of the initial load, or reindexes up to `most` changed keys. If the index
     /// has fully caught up, returns the snapshot that it now matches.
-    pub(super) fn advance<'m>(
+    pub(super) fn index_next_batch<'m>(
         &self,
         state: &mut State,
-        supervisor: &dyn Supervisor<'m>,
+        supervisor: &dyn IndexingContext<'m>,
         most: usize,
     ) -> Result<Option<DocumentSnapshot<'m>>> {
         let keyspace = supervisor.keyspace();
@@ -38,9 +38,9 @@ impl LiveIndex {
         if matches!(state.phase, Phase::Failed) {
             return Err(IndexerError::Failed);
         }
-        if let Some(error) = state.index.corruption() {
+        if let Some(error) = state.index.corruption_error() {
             tracing::warn!(index = %self.name.escape_ascii(), %error, "search index corrupt; rebuilding it");
-            self.rebuild();
+            self.schedule_rebuild();
         }
         if self.needs_rebuild(keyspace, limit) {
             self.begin_scan(state, supervisor)?;
@@ -53,14 +53,14 @@ impl LiveIndex {
         if contain_panic("saved vectors", || state.index.load_vectors())?? {
             return self.count_memory(state, limit).map(|()| None);
         }
-        self.changes.scan_for(&self.inbox, keyspace)?;
-        let found = self.inbox.scan().take(KEYS_PER_STEP);
+        self.changes.advance_scan_for_index(&self.inbox, keyspace)?;
+        let found = self.inbox.lock_scan_progress().take_batch(KEYS_PER_STEP);
         self.read_pending(state, supervisor, found.collect(), KEYS_PER_STEP)?;
-        let percent = self.inbox.scan().percent();
+        let percent = self.inbox.lock_scan_progress().percent_complete();
         if percent == 100 {
             state
                 .recovery
-                .run_graph_operation(("loading", &self.name), || state.index.end_loading())?;
+                .run_graph_operation(("loading", &self.name), || state.index.finish_loading())?;
             state.phase = Phase::Following;
             tracing::info!(index = %self.name.escape_ascii(), documents = state.index.document_count(), "search index ready");
             // Mark the index as idle, so that it is flushed and merged immediately unless more
@@ -74,13 +74,13 @@ impl LiveIndex {
 
     /// Empties the index and starts a full scan. The vector graphs are kept, because rebuilding
     /// them takes far longer than the scan.
-    fn begin_scan(&self, state: &mut State, supervisor: &dyn Supervisor<'_>) -> Result<()> {
+    fn begin_scan(&self, state: &mut State, supervisor: &dyn IndexingContext<'_>) -> Result<()> {
         tracing::info!(index = %self.name.escape_ascii(), "building search index");
         let phase = std::mem::replace(&mut state.phase, Phase::Loading);
         self.percent.store(0, Ordering::Relaxed);
         self.is_too_large.store(false, Ordering::Relaxed);
         self.has_failed.store(false, Ordering::Relaxed);
-        let new = PendingKeys::new(supervisor.keyspace().number(), self.usage.pending_bytes());
+        let new = PendingKeys::new(supervisor.keyspace().number(), self.usage.pending_memory());
         // A write that was reported before the pending set was reset may still be in progress. Take
         // a snapshot, which waits until that write has been applied.
         self.changes
@@ -93,7 +93,11 @@ impl LiveIndex {
             };
             Index::new(Arc::clone(&self.schema), &graphs)
         })?;
-        state.index = if self.storage.is_stopped() { index.transient() } else { index };
+        state.index = if self.storage.is_persistence_disabled() {
+            index.without_persistence()
+        } else {
+            index
+        };
         state.recovery.report_disabled_graphs(&mut state.index);
         state.logged = Default::default();
         self.storage.record_change();
@@ -105,11 +109,11 @@ impl LiveIndex {
     fn read_pending<'m>(
         &self,
         state: &mut State,
-        supervisor: &dyn Supervisor<'m>,
+        supervisor: &dyn IndexingContext<'m>,
         mut keys: BTreeSet<Key>,
         most: usize,
     ) -> Result<DocumentSnapshot<'m>> {
-        let mut taken = self.inbox.lock().take(most);
+        let mut taken = self.inbox.lock().take_batch(most);
         keys.append(&mut taken);
         let outcome = self.read_changes(state, supervisor, &mut keys, most);
         // Take the lock separately for each key, because it blocks writers.
@@ -122,7 +126,7 @@ impl LiveIndex {
     fn read_changes<'m>(
         &self,
         state: &mut State,
-        supervisor: &dyn Supervisor<'m>,
+        supervisor: &dyn IndexingContext<'m>,
         keys: &mut BTreeSet<Key>,
         most: usize,
     ) -> Result<DocumentSnapshot<'m>> {
@@ -133,11 +137,11 @@ impl LiveIndex {
         pending.has_gap |= pending.keyspace != moment.keyspace.number();
         drop(pending);
         if most == usize::MAX {
-            self.changes.deliver(supervisor.data())?;
+            self.changes.deliver_changes(supervisor.data())?;
             keys.extend(self.inbox.pending_keys());
             keys.extend(moment.uncommitted_keys(&self.schema)?);
         }
-        let names = self.schema.needed_fields();
+        let names = self.schema.required_fields();
         loop {
             let expired = contain_panic("expired keys", || {
                 state.index.expired_keys(moment.now.0, most.min(16 * KEYS_PER_STEP))
@@ -146,13 +150,13 @@ impl LiveIndex {
             keys.extend(expired.into_iter().map(Key::from));
             while let Some(key) = keys.first() {
                 supervisor.check()?;
-                let start = clock::monotonic();
+                let start = clock::monotonic_now();
                 if matches!(state.phase, Phase::Following) {
                     self.usage.record_backlog(keys.len().max(self.inbox.lock().len()), start);
                 }
                 // Reclaim deleted vectors first. Otherwise, replacing vectors faster than the graph
                 // is repaired would double its memory.
-                if state.recovery.builds_graphs()
+                if state.recovery.is_graph_maintenance_enabled()
                     && state.recovery.run_graph_operation(("repairing", &self.name), || {
                         state.index.reclaim_vector_memory()
                     })?
@@ -160,12 +164,12 @@ impl LiveIndex {
                     continue;
                 }
                 self.read_key(state, &moment, (key, &names), supervisor.memory_limit())?;
-                self.limit_memory(state, supervisor)?;
-                self.usage.record_key_time(clock::monotonic() - start);
+                self.enforce_memory_limit(state, supervisor)?;
+                self.usage.record_key_indexing_time(clock::monotonic_now() - start);
                 keys.pop_first();
             }
             if is_last {
-                return self.limit_memory(state, supervisor).map(|()| moment);
+                return self.enforce_memory_limit(state, supervisor).map(|()| moment);
             }
         }
     }
@@ -179,10 +183,15 @@ impl LiveIndex {
         (key, names): (&[u8], &[&[u8]]),
         limit: usize,
     ) -> Result<()> {
-        let memory = self.usage.begin_key(limit);
+        let memory = self.usage.start_key_memory_meter(limit);
         let source = self.schema.source;
         let read = || {
-            moment.document(key, source, FieldSelection::Fields(names), &mut memory.copy_limiter())
+            moment.read_document(
+                key,
+                source,
+                FieldSelection::Fields(names),
+                &mut memory.copy_budget_checker(),
+            )
         };
         if !moment.uncommitted.is_empty() {
             self.inbox.lock().add(key.into());
@@ -194,7 +203,7 @@ impl LiveIndex {
             self.record_failed_key(
                 state,
                 key,
-                memory.exceeded_limit().then(|| KeyMemory::per_key_limit(limit)),
+                memory.is_limit_exceeded().then(|| KeyMemoryMeter::per_key_limit(limit)),
             );
         }
         if state.index.buffered_document_count() != buffered {

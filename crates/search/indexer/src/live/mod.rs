@@ -24,21 +24,21 @@ use std::time::Duration;
 
 use aryavarth::{Error, Keyspace, KeyspaceNumber};
 use aryavarth_base::containment::contain_panic;
-use aryavarth_query::{Definition, Schema, SearchError};
+use aryavarth_query::{IndexDefinition, Schema, SearchError};
 use aryavarth_resp::OwnedRequest;
 use aryavarth_search_index::{Index, SavedGraphs};
 use parking_lot::{RwLock, RwLockReadGuard, RwLockUpgradableReadGuard, RwLockWriteGuard};
 
 use self::recovery::PanicRecovery;
-pub(crate) use self::saved::{CaptureOutcome, SavedLiveIndex};
-use self::segments::Activity;
+pub(crate) use self::saved::{CheckpointCaptureOutcome, IndexCheckpoint};
+use self::segments::ActivityTimestamps;
 use crate::changes::{ChangeRouter, IndexInbox, KEYS_PER_STEP, PendingKeys, ScanProgress};
 use crate::document_snapshot::DocumentSnapshot;
 use crate::error::{IndexerError, Result};
-use crate::key_memory::KeyMemory;
+use crate::key_memory::KeyMemoryMeter;
 use crate::storage::Storage;
-use crate::supervisor::Supervisor;
-use crate::usage::Usage;
+use crate::supervisor::IndexingContext;
+use crate::usage::IndexResourceUsage;
 
 /// How long background work waits for a search to release the index. It is short because other
 /// searches and indexes are delayed in the meantime.
@@ -52,7 +52,7 @@ const SAVE_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct LiveIndex {
     pub(crate) name: Vec<u8>,
     pub(crate) schema: Arc<Schema>,
-    pub(crate) usage: Usage,
+    pub(crate) usage: IndexResourceUsage,
     /// The `FT.CREATE` arguments that define the index.
     words: OwnedRequest,
     inbox: IndexInbox,
@@ -71,7 +71,7 @@ struct State {
     index: Index,
     phase: Phase,
     recovery: PanicRecovery,
-    activity: Activity,
+    activity: ActivityTimestamps,
     /// Hashes of the keys whose indexing failure has been logged: one set for invalid or oversized
     /// values, and one for keys that exceeded the memory limit.
     logged: [BTreeSet<u64>; 2],
@@ -104,7 +104,7 @@ impl IndexReadGuard<'_, '_> {
 
 /// The state of a search index, as reported to operators.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Status {
+pub struct SearchIndexStatus {
     /// The memory used by the index, in bytes.
     pub memory: usize,
     /// The total size of the index's files, in bytes.
@@ -120,7 +120,7 @@ pub struct Status {
     pub has_failed: bool,
 }
 
-impl Status {
+impl SearchIndexStatus {
     pub fn is_building(self) -> bool {
         self.percent < 100 && !self.is_too_large && !self.has_failed
     }
@@ -128,15 +128,15 @@ impl Status {
 
 impl LiveIndex {
     pub(crate) fn new(
-        definition: &Definition,
+        definition: &IndexDefinition,
         graphs: SavedGraphs,
-        usage: Usage,
+        usage: IndexResourceUsage,
         changes: Arc<ChangeRouter>,
         storage: Arc<Storage>,
     ) -> LiveIndex {
-        let Definition { name, schema, words, .. } = definition.clone();
+        let IndexDefinition { name, schema, words, .. } = definition.clone();
         let index = Index::new(Arc::clone(&schema), &SavedGraphs::new());
-        let mut pending = PendingKeys::new(KeyspaceNumber::DEFAULT, usage.pending_bytes());
+        let mut pending = PendingKeys::new(KeyspaceNumber::DEFAULT, usage.pending_memory());
         pending.has_gap = true;
         let inbox = IndexInbox::new(Arc::clone(&schema), pending);
         changes.subscribe(&inbox);
@@ -151,7 +151,7 @@ impl LiveIndex {
                 index,
                 phase: Phase::New(graphs),
                 recovery: PanicRecovery::default(),
-                activity: Activity::default(),
+                activity: ActivityTimestamps::default(),
                 logged: Default::default(),
             }),
             usage,
@@ -162,13 +162,13 @@ impl LiveIndex {
         }
     }
 
-    pub fn status(&self) -> Status {
+    pub fn status(&self) -> SearchIndexStatus {
         let memory = self.usage.memory_usage();
         let percent = self.percent.load(Ordering::Relaxed);
         let is_too_large = self.is_too_large.load(Ordering::Relaxed);
         let has_failed = self.has_failed.load(Ordering::Relaxed);
         let pending = self.inbox.lock().len();
-        Status {
+        SearchIndexStatus {
             memory,
             files: self.usage.file_bytes(),
             percent,
@@ -185,7 +185,7 @@ impl LiveIndex {
     }
 
     /// Schedules a rebuild of the index from a full scan.
-    pub(crate) fn rebuild(&self) {
+    pub(crate) fn schedule_rebuild(&self) {
         self.inbox.lock().has_gap = true;
     }
 
@@ -193,7 +193,7 @@ impl LiveIndex {
     ///
     /// # Errors
     /// Fails if `supervisor` aborts the work, a key cannot be read, or the index is too large.
-    pub fn read<'m>(&self, supervisor: &dyn Supervisor<'m>) -> Result<IndexReadGuard<'_, 'm>> {
+    pub fn read<'m>(&self, supervisor: &dyn IndexingContext<'m>) -> Result<IndexReadGuard<'_, 'm>> {
         self.catch_up(supervisor).map_err(|error| match (error, self.status().percent as u64) {
             (IndexerError::Search(SearchError::Timeout), percent @ ..100) => {
                 IndexerError::Building { percent }
@@ -202,13 +202,13 @@ impl LiveIndex {
         })
     }
 
-    fn catch_up<'m>(&self, supervisor: &dyn Supervisor<'m>) -> Result<IndexReadGuard<'_, 'm>> {
+    fn catch_up<'m>(&self, supervisor: &dyn IndexingContext<'m>) -> Result<IndexReadGuard<'_, 'm>> {
         let state = self.wait_for(supervisor, || self.state.try_read_for(CHECK_INTERVAL))?;
         if matches!(state.phase, Phase::Following) {
             let moment = supervisor.moment()?;
             // Errors can be ignored on this fast path, because the slow path below encounters them
             // again.
-            let is_current = self.changes.deliver(supervisor.data()).is_ok()
+            let is_current = self.changes.deliver_changes(supervisor.data()).is_ok()
                 && !self.is_behind(
                     &state.index,
                     moment.keyspace,
@@ -224,8 +224,9 @@ impl LiveIndex {
         loop {
             let mut state =
                 self.wait_for(supervisor, || self.state.try_write_for(CHECK_INTERVAL))?;
-            let caught_up =
-                supervisor.check().and_then(|()| self.advance(&mut state, supervisor, usize::MAX));
+            let caught_up = supervisor
+                .check()
+                .and_then(|()| self.index_next_batch(&mut state, supervisor, usize::MAX));
             match caught_up {
                 Ok(Some(moment)) => {
                     return Ok(IndexReadGuard {
@@ -235,7 +236,7 @@ impl LiveIndex {
                 }
                 Ok(None) | Err(IndexerError::Store(Error::SnapshotEnded)) => {}
                 // The index is corrupt, and the next iteration starts rebuilding it.
-                Err(_) if state.index.corruption().is_some() => supervisor.check()?,
+                Err(_) if state.index.corruption_error().is_some() => supervisor.check()?,
                 Err(IndexerError::Panicked(_)) => self.discard(&mut state),
                 Err(error) => return Err(error),
             }
@@ -246,7 +247,7 @@ impl LiveIndex {
     /// Retries `lock` until it succeeds or `supervisor` aborts the work.
     fn wait_for<G>(
         &self,
-        supervisor: &dyn Supervisor<'_>,
+        supervisor: &dyn IndexingContext<'_>,
         lock: impl Fn() -> Option<G>,
     ) -> Result<G> {
         if let Some(guard) = lock() {
@@ -263,7 +264,7 @@ impl LiveIndex {
     }
 
     /// Performs one step of background indexing. Returns whether there was any work to do.
-    pub(crate) fn run_indexing_step(&self, supervisor: &dyn Supervisor<'_>) -> Result<bool> {
+    pub(crate) fn run_indexing_step(&self, supervisor: &dyn IndexingContext<'_>) -> Result<bool> {
         let Some(state) = self.state.try_read_for(LOCK_TIMEOUT) else { return Ok(true) };
         let now = || supervisor.data().now().0;
         let is_behind = match state.phase {
@@ -279,14 +280,18 @@ impl LiveIndex {
                 ) || self.is_flush_due(&state, supervisor)
             }
         };
-        let has_graph_work = state.recovery.builds_graphs() && state.index.has_work();
+        let has_graph_work =
+            state.recovery.is_graph_maintenance_enabled() && state.index.needs_graph_maintenance();
         if !is_behind && !has_graph_work {
             return Ok(false);
         }
         drop(state);
         let Some(mut state) = self.state.try_write_for(LOCK_TIMEOUT) else { return Ok(true) };
-        let advanced =
-            if is_behind { self.advance(&mut state, supervisor, KEYS_PER_STEP) } else { Ok(None) };
+        let advanced = if is_behind {
+            self.index_next_batch(&mut state, supervisor, KEYS_PER_STEP)
+        } else {
+            Ok(None)
+        };
         // Maintain the graphs even when keys are still pending, because under constant writes they
         // would otherwise never be built.
         match advanced.and_then(|_| self.work_on_graphs(&mut state)) {
@@ -298,7 +303,10 @@ impl LiveIndex {
     }
 
     fn work_on_graphs(&self, State { index, phase, recovery, .. }: &mut State) -> Result<()> {
-        if matches!(phase, Phase::Following) && recovery.builds_graphs() && index.has_work() {
+        if matches!(phase, Phase::Following)
+            && recovery.is_graph_maintenance_enabled()
+            && index.needs_graph_maintenance()
+        {
             recovery.run_graph_operation(("linking", &self.name), || index.maintain_graphs())?;
         }
         Ok(())
@@ -307,7 +315,7 @@ impl LiveIndex {
     /// Empties the index after a panic during an update, which may have left it inconsistent.
     fn discard(&self, state: &mut State) {
         let index = self.name.escape_ascii();
-        if state.recovery.may_rebuild() {
+        if state.recovery.record_rebuild_attempt() {
             tracing::warn!(%index, "index discarded after a panic; rebuilding it");
             self.empty(state, Phase::New(SavedGraphs::new()));
         } else {
@@ -319,7 +327,7 @@ impl LiveIndex {
 
     /// Restarts an index that was too large or has failed, because its keys may have changed since
     /// then.
-    pub fn retry(&self) {
+    pub fn retry_failed_build(&self) {
         // Check the flags before locking, because a healthy index may be locked for a long time.
         if !self.is_too_large.load(Ordering::Relaxed) && !self.has_failed.load(Ordering::Relaxed) {
             return;
@@ -355,7 +363,9 @@ impl LiveIndex {
         let pending = self.inbox.lock();
         pending.has_gap
             || pending.keyspace != keyspace.number()
-            || pending.exceeded_key_limit.is_some_and(|it| it < KeyMemory::per_key_limit(limit))
+            || pending
+                .exceeded_key_limit
+                .is_some_and(|it| it < KeyMemoryMeter::per_key_limit(limit))
     }
 
     /// Returns whether a fully built index must read more keys to match the store at time `now`.
@@ -363,8 +373,8 @@ impl LiveIndex {
         let has_pending = self.inbox.lock().len() > 0;
         has_pending
             || self.needs_rebuild(keyspace, limit)
-            || index.may_have_expired(now)
-            || index.corruption().is_some()
+            || index.may_have_expired_keys(now)
+            || index.corruption_error().is_some()
     }
 
     /// Updates the memory statistics, and empties this index if it has grown while all indexes
@@ -390,11 +400,11 @@ impl LiveIndex {
         // otherwise be evicted needlessly.
         self.usage.update_sizes(None);
         self.storage.record_change();
-        *self.inbox.scan() = ScanProgress::default();
+        *self.inbox.lock_scan_progress() = ScanProgress::default();
         state.index = Index::new(Arc::clone(&self.schema), &SavedGraphs::new());
         state.phase = phase;
         self.inbox.lock().has_gap = true;
-        let unread = self.inbox.lock().take(usize::MAX);
+        let unread = self.inbox.lock().take_batch(usize::MAX);
         // Free the pending keys outside the lock, which blocks writers.
         drop(unread);
         self.percent.store(0, Ordering::Relaxed);

@@ -61,7 +61,7 @@ impl PanicRecovery {
         if let Some(document) = stored.as_mut().filter(|_| self.tries_first) {
             let trial = || {
                 let mut empty = Index::new(Arc::clone(index.schema()), &SavedGraphs::new());
-                empty.set(key, Some(document.clone()), memory)
+                empty.update_document(key, Some(document.clone()), memory)
             };
             has_failed = self.excluded.contains(&fingerprint(key, document))
                 || contain_panic(format_args!("key {key_name}, on trial for {name}"), trial)
@@ -72,10 +72,12 @@ impl PanicRecovery {
         }
         let outcome = match has_failed {
             true => contain_panic(format_args!("failed key {key_name} of {name}"), || {
-                index.set(key, stored, memory).inspect(|_| index.record_failure(key, KEY_FAILURE))
+                index
+                    .update_document(key, stored, memory)
+                    .inspect(|_| index.record_failure(key, KEY_FAILURE))
             }),
             false => contain_panic(format_args!("key {key_name}, for the index {name}"), || {
-                index.set(key, stored, memory)
+                index.update_document(key, stored, memory)
             }),
         };
         if outcome.is_err() {
@@ -90,13 +92,13 @@ impl PanicRecovery {
     }
 
     /// Returns whether background maintenance of the vector graphs is still enabled.
-    pub fn builds_graphs(&self) -> bool {
+    pub fn is_graph_maintenance_enabled(&self) -> bool {
         self.graph_panics < MAX_GRAPH_PANICS
     }
 
     /// Returns whether a key may have been skipped because of a panic. The next startup, which may
     /// run a fixed build, should retry it.
-    pub fn may_exclude_keys(&self) -> bool {
+    pub fn may_have_skipped_keys(&self) -> bool {
         self.tries_first
     }
 
@@ -113,13 +115,13 @@ impl PanicRecovery {
 
     /// If graph maintenance is disabled, records that in a new index so that `FT.INFO` reports it.
     pub fn report_disabled_graphs(&self, index: &mut Index) {
-        if !self.builds_graphs() {
+        if !self.is_graph_maintenance_enabled() {
             index.record_failure(b"N/A", GRAPH_FAILURE);
         }
     }
 
     /// Records that the index was discarded, and returns whether it should be rebuilt immediately.
-    pub fn may_rebuild(&mut self) -> bool {
+    pub fn record_rebuild_attempt(&mut self) -> bool {
         self.rebuilds = (self.rebuilds + 1) % (MAX_REBUILDS + 1);
         self.rebuilds > 0
     }

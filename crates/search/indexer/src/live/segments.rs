@@ -6,12 +6,12 @@ use std::time::Duration;
 use aryavarth::disk::return_free_memory;
 use aryavarth_base::clock;
 use aryavarth_base::containment::contain_panic;
-use aryavarth_postings::{Destination, Segment};
+use aryavarth_postings::{Segment, SegmentDestination};
 use aryavarth_search_index::MergeMode;
 
 use super::{LOCK_TIMEOUT, LiveIndex, SAVE_TIMEOUT, State};
 use crate::error::Result;
-use crate::supervisor::Supervisor;
+use crate::supervisor::IndexingContext;
 
 /// Maximum number of documents in the write buffer, which bounds how many must be reindexed after a
 /// restart.
@@ -36,32 +36,32 @@ const RELEASE_MEMORY_THRESHOLD: usize = 1 << 20;
 
 /// The monotonic timestamps of an index's last change and last flush.
 #[derive(Default)]
-pub(super) struct Activity {
+pub(super) struct ActivityTimestamps {
     last_change: Option<Duration>,
     last_flush: Duration,
 }
 
-impl Activity {
+impl ActivityTimestamps {
     pub fn record_change(&mut self) {
-        self.last_change = Some(clock::monotonic());
+        self.last_change = Some(clock::monotonic_now());
     }
 
     fn is_idle(&self) -> bool {
-        self.last_change.is_none_or(|last| clock::monotonic() > last + IDLE_TIME)
+        self.last_change.is_none_or(|last| clock::monotonic_now() > last + IDLE_TIME)
     }
 
     fn effort(&self) -> MergeMode {
-        let is_calm = self.is_idle() || clock::monotonic() > self.last_flush + SLOW_FLUSHES;
+        let is_calm = self.is_idle() || clock::monotonic_now() > self.last_flush + SLOW_FLUSHES;
         if is_calm { MergeMode::Idle } else { MergeMode::Busy }
     }
 }
 
-fn memory_share(supervisor: &dyn Supervisor<'_>) -> usize {
+fn memory_share(supervisor: &dyn IndexingContext<'_>) -> usize {
     MIN_MEMORY_SHARE.max(supervisor.memory_limit() / SHARE)
 }
 
 impl LiveIndex {
-    pub(super) fn is_flush_due(&self, state: &State, supervisor: &dyn Supervisor<'_>) -> bool {
+    pub(super) fn is_flush_due(&self, state: &State, supervisor: &dyn IndexingContext<'_>) -> bool {
         let full = supervisor.data().config().snapshot().search_buffer_size.0 as usize;
         let full = full.min(memory_share(supervisor));
         let share = self.usage.per_index_share(FULL_BUFFERS * full);
@@ -78,10 +78,10 @@ impl LiveIndex {
     }
 
     /// Flushes the buffer if that is due, and then [counts](LiveIndex::count_memory) the memory.
-    pub(super) fn limit_memory(
+    pub(super) fn enforce_memory_limit(
         &self,
         state: &mut State,
-        supervisor: &dyn Supervisor<'_>,
+        supervisor: &dyn IndexingContext<'_>,
     ) -> Result<()> {
         if self.is_flush_due(state, supervisor) {
             let name = self.name.escape_ascii();
@@ -89,7 +89,7 @@ impl LiveIndex {
             contain_panic(format_args!("flush of {name}"), || {
                 self.storage.flush(&mut state.index)
             })??;
-            state.activity.last_flush = clock::monotonic();
+            state.activity.last_flush = clock::monotonic_now();
             if freed > RELEASE_MEMORY_THRESHOLD && state.activity.is_idle() {
                 return_free_memory();
             }
@@ -107,22 +107,24 @@ impl LiveIndex {
 
     /// Performs one segment merge concurrently with searches and updates. Returns whether a merge
     /// was due.
-    pub(crate) fn merge(
+    pub(crate) fn merge_segments(
         &self,
-        to: Destination<'_>,
-        supervisor: &dyn Supervisor<'_>,
+        to: SegmentDestination<'_>,
+        supervisor: &dyn IndexingContext<'_>,
     ) -> Result<bool> {
-        let state =
-            self.state.try_read_for(SAVE_TIMEOUT).filter(|it| it.index.corruption().is_none());
+        let state = self
+            .state
+            .try_read_for(SAVE_TIMEOUT)
+            .filter(|it| it.index.corruption_error().is_none());
         let Some((plan, effort)) = state.and_then(|state| {
             let effort = state.activity.effort();
             let plan = |most| state.index.plan_merge(effort, to, most);
             let plan = match to {
                 // Query the free disk space only if a merge is actually due.
-                Destination::Folder(folder) => {
+                SegmentDestination::Folder(folder) => {
                     plan(usize::MAX).and_then(|_| plan(folder.available_bytes() as usize))
                 }
-                Destination::Memory => plan(memory_share(supervisor)),
+                SegmentDestination::Memory => plan(memory_share(supervisor)),
             };
             Some((plan?, effort))
         }) else {
@@ -130,7 +132,7 @@ impl LiveIndex {
         };
         let name = self.name.escape_ascii();
         let written = contain_panic(format_args!("merge of {name}"), || {
-            let merged = plan.write(to, &|| supervisor.data().shutdown().is_requested())?;
+            let merged = plan.write(to, &|| supervisor.data().shutdown_signal().is_requested())?;
             merged.iter().try_for_each(Segment::sync).map(|()| merged)
         });
         // Start with short lock timeouts, because a waiting writer blocks new searches.

@@ -19,7 +19,7 @@ use crate::error::{PostingsError, Result};
 /// one page at a time.
 const READ_AHEAD: usize = 64;
 
-pub(crate) struct CheckedFile {
+pub(crate) struct ChecksummedFile {
     path: PathBuf,
     /// The underlying file, or `None` for an in-memory segment.
     file: Option<Arc<dyn DiskFile>>,
@@ -30,17 +30,17 @@ pub(crate) struct CheckedFile {
     corruption: OnceLock<PostingsError>,
 }
 
-impl fmt::Debug for CheckedFile {
+impl fmt::Debug for ChecksummedFile {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "CheckedFile({})", self.path.display())
     }
 }
 
-impl CheckedFile {
-    pub fn open(disk: &dyn Disk, path: PathBuf) -> Result<CheckedFile> {
+impl ChecksummedFile {
+    pub fn open(disk: &dyn Disk, path: PathBuf) -> Result<ChecksummedFile> {
         let file = disk.open(&path, Access::ReadOnly);
-        match file.and_then(|file| Ok((mapping::content_of(&file)?, file))) {
-            Ok((content, file)) => CheckedFile::new(path, Some(file), content),
+        match file.and_then(|file| Ok((mapping::map_file_contents(&file)?, file))) {
+            Ok((content, file)) => ChecksummedFile::new(path, Some(file), content),
             Err(error) => Err(PostingsError::Corrupt { path, detail: error.to_string() }),
         }
     }
@@ -49,7 +49,7 @@ impl CheckedFile {
         path: PathBuf,
         file: Option<Arc<dyn DiskFile>>,
         content: OwnedBytes,
-    ) -> Result<CheckedFile> {
+    ) -> Result<ChecksummedFile> {
         let length = content.last_chunk().map_or(0, |it| u64::from_le_bytes(*it) as usize);
         let count = length.div_ceil(BLOCK);
         if length.checked_add(4 * count + 8) != Some(content.len()) || length == 0 {
@@ -57,7 +57,7 @@ impl CheckedFile {
         }
         let (blocks, checksums) = content.split(length);
         let checked = (0..count.div_ceil(64)).map(|_| AtomicU64::new(0)).collect();
-        Ok(CheckedFile { path, file, blocks, checksums, checked, corruption: OnceLock::new() })
+        Ok(ChecksummedFile { path, file, blocks, checksums, checked, corruption: OnceLock::new() })
     }
 
     /// Returns the length of the file's content in bytes, excluding the checksums.
@@ -120,7 +120,7 @@ impl CheckedFile {
 
     /// Returns the first corruption that any read encountered. An unreadable page is read as zeros
     /// and is reported only by this method.
-    pub fn corruption(&self) -> Option<PostingsError> {
+    pub fn corruption_error(&self) -> Option<PostingsError> {
         if self.file.as_ref().is_some_and(|file| file.has_faulted()) {
             self.mark_corrupt("a page is unreadable");
         }
@@ -133,13 +133,13 @@ impl CheckedFile {
     }
 }
 
-impl HasLen for CheckedFile {
+impl HasLen for ChecksummedFile {
     fn len(&self) -> usize {
         self.length()
     }
 }
 
-impl FileHandle for CheckedFile {
+impl FileHandle for ChecksummedFile {
     fn read_bytes(&self, range: Range<usize>) -> io::Result<OwnedBytes> {
         self.read(range.clone()).map_err(io::Error::other)?;
         if range.len() > 2 * BLOCK {

@@ -81,7 +81,7 @@ impl SegmentDirectory {
     }
 
     /// Deletes the files of all segments that are not in use. Unrelated files are left alone.
-    pub fn remove_unused(&self) {
+    pub fn remove_unused_segments(&self) {
         if !self.may_have_unused.swap(false, Relaxed) {
             return;
         }

@@ -10,7 +10,7 @@ use tantivy::directory::OwnedBytes;
 
 /// Returns the content of a read-only file. The bytes are copied only if the disk does not support
 /// memory mapping.
-pub(super) fn content_of(file: &Arc<dyn DiskFile>) -> io::Result<OwnedBytes> {
+pub(super) fn map_file_contents(file: &Arc<dyn DiskFile>) -> io::Result<OwnedBytes> {
     let length = file.length() as usize;
     Ok(match file.lend(0, length) {
         Some(_) => OwnedBytes::new(Mapping { file: Arc::clone(file), length }),

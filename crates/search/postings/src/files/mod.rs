@@ -14,7 +14,7 @@ mod writer;
 
 use std::path::Path;
 
-pub(crate) use self::checked::CheckedFile;
+pub(crate) use self::checked::ChecksummedFile;
 pub(crate) use self::folder::SegmentFilesGuard;
 pub use self::folder::{SegmentDirectory, SegmentName};
 pub(crate) use self::writer::FileWriter;

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use aryavarth::disk::{Access, DiskFile};
 use tantivy::directory::{AntiCallToken, OwnedBytes, TerminatingWrite};
 
-use super::{BLOCK, CheckedFile, SegmentFilesGuard, checksum};
+use super::{BLOCK, ChecksummedFile, SegmentFilesGuard, checksum};
 use crate::error::Result;
 
 /// Number of bytes that are buffered before each write to the disk.
@@ -58,8 +58,8 @@ impl FileWriter {
     }
 
     /// Returns a readable copy of a finished in-memory file.
-    pub fn to_file(&self) -> Result<CheckedFile> {
-        CheckedFile::new(self.path.clone(), None, OwnedBytes::new(self.unwritten.clone()))
+    pub fn to_file(&self) -> Result<ChecksummedFile> {
+        ChecksummedFile::new(self.path.clone(), None, OwnedBytes::new(self.unwritten.clone()))
     }
 }
 

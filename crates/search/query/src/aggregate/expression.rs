@@ -5,7 +5,7 @@ use std::borrow::Cow;
 
 use super::functions::Function;
 use crate::budget::{BYTES_PER_WORK_UNIT, SearchBudget};
-use crate::error::{Result, SearchError, check_limit, invalid};
+use crate::error::{Result, SearchError, check_limit, invalid_request};
 use crate::row::{Row, Value};
 use crate::text::is_word_byte;
 use crate::words::parse_number;
@@ -54,7 +54,7 @@ impl Expression {
         }
     }
 
-    pub fn properties(&self) -> Vec<&[u8]> {
+    pub fn referenced_properties(&self) -> Vec<&[u8]> {
         let mut names = Vec::new();
         self.each_part(&mut |part| {
             if let Expression::Property(name) = part {
@@ -65,7 +65,7 @@ impl Expression {
     }
 
     /// Fails if evaluating the expression for `row` would read more than `MAX_INPUT` bytes.
-    pub fn check_input(&self, row: &Row, memory: &dyn SearchBudget) -> Result<()> {
+    pub fn check_input_size(&self, row: &Row, memory: &dyn SearchBudget) -> Result<()> {
         let mut parts = 0;
         let mut bytes = 0;
         self.each_part(&mut |part| {
@@ -94,20 +94,24 @@ impl Expression {
                     .spend(1 + value.memory_usage() / BYTES_PER_WORK_UNIT)
                     .map(|()| Cow::Borrowed(value));
             }
-            Expression::Property(name) => return row.read(name, memory).map(Cow::Borrowed),
-            Expression::Not(operand) => bool_to_value(!operand.value(row, memory)?.is_true()),
+            Expression::Property(name) => {
+                return row.get_with_budget(name, memory).map(Cow::Borrowed);
+            }
+            Expression::Not(operand) => bool_to_value(!operand.value(row, memory)?.is_truthy()),
             Expression::Call(function, arguments) => function.call(arguments, row, memory)?,
             Expression::Chain(first, others) => {
                 let mut left = first.value(row, memory)?;
                 for (sign, right) in others {
                     left = Cow::Owned(match *sign {
                         "||" => {
-                            bool_to_value(left.is_true() || right.value(row, memory)?.is_true())
+                            bool_to_value(left.is_truthy() || right.value(row, memory)?.is_truthy())
                         }
                         "&&" => {
-                            bool_to_value(left.is_true() && right.value(row, memory)?.is_true())
+                            bool_to_value(left.is_truthy() && right.value(row, memory)?.is_truthy())
                         }
-                        _ => apply(sign, left.operand(), right.value(row, memory)?.operand())?,
+                        _ => {
+                            apply(sign, left.as_operand(), right.value(row, memory)?.as_operand())?
+                        }
                     });
                 }
                 return Ok(left);
@@ -125,7 +129,7 @@ fn apply(sign: &str, left: &Value, right: &Value) -> Result<Value> {
     let is_null = |value: &Value| matches!(value, Value::Null);
     if LEVELS[COMPARISONS].contains(&sign) {
         let has_number = matches!(left, Value::Number(_)) || matches!(right, Value::Number(_));
-        let ordering = match left.number().zip(right.number()).filter(|_| has_number) {
+        let ordering = match left.to_number().zip(right.to_number()).filter(|_| has_number) {
             Some((left, right)) => left.partial_cmp(&right),
             None if is_null(left) != is_null(right) || has_number => None,
             None => Some(left.compare(right)),
@@ -142,8 +146,8 @@ fn apply(sign: &str, left: &Value, right: &Value) -> Result<Value> {
     if is_null(left) || is_null(right) {
         return Ok(Value::Null);
     }
-    let (left, right) = left.number().zip(right.number()).ok_or_else(|| {
-        invalid(format!("Invalid numeric value: an operand of `{sign}` is no number"))
+    let (left, right) = left.to_number().zip(right.to_number()).ok_or_else(|| {
+        invalid_request(format!("Invalid numeric value: an operand of `{sign}` is no number"))
     })?;
     Ok(Value::Number(match sign {
         "+" => left + right,

@@ -10,7 +10,7 @@ use super::expression::{Expression, bool_to_value};
 use super::time;
 use crate::budget::SearchBudget;
 use crate::document::parse_point;
-use crate::error::{Result, check_limit, invalid, sanitize_for_error};
+use crate::error::{Result, check_limit, invalid_request, sanitize_for_error};
 use crate::row::{Row, Value};
 use crate::text::lower_case;
 
@@ -29,8 +29,8 @@ pub struct Function(Body);
 /// The table of built-in functions, each with its name, allowed number of arguments and
 /// implementation.
 const FUNCTIONS: &[(&str, RangeInclusive<usize>, Body)] = &[
-    ("exists", 1..=1, |it| Some(bool_to_value(*it[0].operand() != Value::Null))),
-    ("case", 3..=3, |it| Some(it[if it[0].is_true() { 1 } else { 2 }].clone().into_owned())),
+    ("exists", 1..=1, |it| Some(bool_to_value(*it[0].as_operand() != Value::Null))),
+    ("case", 3..=3, |it| Some(it[if it[0].is_truthy() { 1 } else { 2 }].clone().into_owned())),
     ("abs", 1..=1, |it| math(it, f64::abs)),
     ("ceil", 1..=1, |it| math(it, f64::ceil)),
     ("floor", 1..=1, |it| math(it, f64::floor)),
@@ -38,20 +38,22 @@ const FUNCTIONS: &[(&str, RangeInclusive<usize>, Body)] = &[
     ("log2", 1..=1, |it| math(it, f64::log2)),
     ("exp", 1..=1, |it| math(it, f64::exp)),
     ("sqrt", 1..=1, |it| math(it, f64::sqrt)),
-    ("to_number", 1..=1, |it| it[0].number().map(Value::Number)),
-    ("to_str", 1..=1, |it| Some(Value::Text(it[0].text()?.into_owned()))),
-    ("lower", 1..=1, |it| Some(Value::Text(lower_case(it[0].text()?.into_owned())))),
+    ("to_number", 1..=1, |it| it[0].to_number().map(Value::Number)),
+    ("to_str", 1..=1, |it| Some(Value::Text(it[0].to_text()?.into_owned()))),
+    ("lower", 1..=1, |it| Some(Value::Text(lower_case(it[0].to_text()?.into_owned())))),
     ("upper", 1..=1, |it| {
-        Some(Value::Text(String::from_utf8_lossy(&it[0].text()?).to_uppercase().into()))
+        Some(Value::Text(String::from_utf8_lossy(&it[0].to_text()?).to_uppercase().into()))
     }),
-    ("strlen", 1..=1, |it| Some(Value::Number(it[0].text()?.len() as f64))),
-    ("startswith", 2..=2, |it| Some(bool_to_value(it[0].text()?.starts_with(&it[1].text()?)))),
+    ("strlen", 1..=1, |it| Some(Value::Number(it[0].to_text()?.len() as f64))),
+    ("startswith", 2..=2, |it| {
+        Some(bool_to_value(it[0].to_text()?.starts_with(&it[1].to_text()?)))
+    }),
     ("contains", 2..=2, contains),
     ("substr", 3..=3, substring),
     ("format", 1..=usize::MAX, format),
     ("split", 1..=3, split),
     ("geodistance", 2..=4, geo_distance),
-    ("timefmt", 1..=2, time::format),
+    ("timefmt", 1..=2, time::format_timestamp),
     ("parsetime", 2..=2, time::parse),
     ("minute", 1..=1, |it| time::round_down(it, 60)),
     ("hour", 1..=1, |it| time::round_down(it, 3600)),
@@ -73,7 +75,7 @@ impl Function {
             Some(_) => "Invalid number of arguments for",
             None => "Unknown function name",
         };
-        Err(invalid(format!("{why} '{}' at offset {offset}", sanitize_for_error(name))))
+        Err(invalid_request(format!("{why} '{}' at offset {offset}", sanitize_for_error(name))))
     }
 
     pub fn call(
@@ -98,38 +100,38 @@ impl Function {
 }
 
 fn math(arguments: Arguments<'_>, function: fn(f64) -> f64) -> Option<Value> {
-    Some(Value::Number(arguments[0].number().map_or(f64::NAN, function)))
+    Some(Value::Number(arguments[0].to_number().map_or(f64::NAN, function)))
 }
 
 /// Returns how many times the second argument occurs in the first.
 fn contains(arguments: Arguments<'_>) -> Option<Value> {
-    let text = arguments[0].text()?;
-    let part = arguments[1].text()?;
+    let text = arguments[0].to_text()?;
+    let part = arguments[1].to_text()?;
     let count = String::from_utf8_lossy(&text).matches(&*String::from_utf8_lossy(&part)).count();
     Some(Value::Number(count as f64))
 }
 
 /// Implements `substr(text, offset, length)`. A negative offset or length counts from the end.
 fn substring(arguments: Arguments<'_>) -> Option<Value> {
-    let text = arguments[0].text()?;
+    let text = arguments[0].to_text()?;
     let from_end = |number: f64, length: usize| match number < 0.0 {
         true => length.saturating_sub(-number as usize),
         false => length.min(number as usize),
     };
-    let rest = &text[from_end(arguments[1].number()?, text.len())..];
-    Some(Value::Text(rest[..from_end(arguments[2].number()?, rest.len())].to_vec()))
+    let rest = &text[from_end(arguments[1].to_number()?, text.len())..];
+    Some(Value::Text(rest[..from_end(arguments[2].to_number()?, rest.len())].to_vec()))
 }
 
 /// Implements `format`, which replaces each `%s` in the pattern with the next argument.
 fn format(arguments: Arguments<'_>) -> Option<Value> {
-    let pattern = arguments[0].text()?;
+    let pattern = arguments[0].to_text()?;
     let mut values = arguments[1..].iter();
     let mut text = Vec::new();
     let mut bytes = pattern.iter();
     while let Some(byte) = bytes.next() {
         match (byte, if *byte == b'%' { bytes.next() } else { None }) {
             (b'%', Some(b's')) => {
-                text.extend(values.next()?.text().as_deref().unwrap_or(b"(null)"))
+                text.extend(values.next()?.to_text().as_deref().unwrap_or(b"(null)"))
             }
             (b'%', Some(b'%')) => text.push(b'%'),
             (b'%', _) => return None,
@@ -143,12 +145,12 @@ fn format(arguments: Arguments<'_>) -> Option<Value> {
 /// characters from each part.
 fn split(arguments: Arguments<'_>) -> Option<Value> {
     let set = |place: usize, default: &'static [u8]| {
-        let bytes = arguments.get(place).map_or(Some(default.into()), |it| it.text())?;
+        let bytes = arguments.get(place).map_or(Some(default.into()), |it| it.to_text())?;
         let mut set = [false; 256];
         bytes.iter().for_each(|byte| set[usize::from(*byte)] = true);
         Some(move |byte: &u8| set[usize::from(*byte)])
     };
-    let text = arguments[0].text()?;
+    let text = arguments[0].to_text()?;
     let is_separator = set(1, b",")?;
     let is_stripped = set(2, b" ")?;
     let parts = text.split(is_separator).filter_map(|part| {
@@ -163,9 +165,9 @@ fn split(arguments: Arguments<'_>) -> Option<Value> {
 /// `longitude,latitude` string or a pair of numbers.
 fn geo_distance(arguments: Arguments<'_>) -> Option<Value> {
     let mut values = arguments.iter();
-    let mut place = || match values.next()?.operand() {
-        Value::Number(longitude) => Point::new(*longitude, values.next()?.number()?),
-        other => parse_point(&other.text()?).ok(),
+    let mut place = || match values.next()?.as_operand() {
+        Value::Number(longitude) => Point::new(*longitude, values.next()?.to_number()?),
+        other => parse_point(&other.to_text()?).ok(),
     };
     let meters = place().zip(place()).map_or(f64::NAN, |(one, other)| one.distance(other));
     Some(Value::Number((meters * 100.0).round() / 100.0))

@@ -12,7 +12,7 @@ use std::ops::Range;
 
 pub use self::expression::Expression;
 pub use self::reducer::{Accumulator, Reducer};
-use crate::budget::{BYTES_PER_WORK_UNIT, Host, comparison_weight, sort};
+use crate::budget::{BYTES_PER_WORK_UNIT, SearchHost, comparison_weight, sort_within_budget};
 use crate::error::Result;
 use crate::request::CursorOptions;
 use crate::row::{Direction, Row, SearchResults, Value, lookup_cost};
@@ -40,7 +40,7 @@ pub(crate) fn strip_property_prefix(word: &[u8]) -> Vec<u8> {
 
 impl Aggregation {
     /// Returns how many input documents can affect the result, or `usize::MAX` if all of them can.
-    pub fn needed_rows(&self) -> usize {
+    pub fn max_input_rows(&self) -> usize {
         match self.steps.iter().find(|step| !matches!(step, AggregationStep::Apply(..))) {
             Some(AggregationStep::Limit(window)) => window.end,
             _ => usize::MAX,
@@ -49,9 +49,9 @@ impl Aggregation {
 
     /// Returns the keys and reducers of the first step, if it is a `GROUPBY` whose result does not
     /// depend on row order.
-    pub fn unordered_grouping(&self) -> Option<(&[Vec<u8>], &[Reducer])> {
+    pub fn order_independent_grouping(&self) -> Option<(&[Vec<u8>], &[Reducer])> {
         let AggregationStep::Group(keys, reducers) = self.steps.first()? else { return None };
-        reducers.iter().all(Reducer::ignores_order).then_some((keys, reducers))
+        reducers.iter().all(Reducer::is_order_independent).then_some((keys, reducers))
     }
 }
 
@@ -60,12 +60,12 @@ impl AggregationStep {
     pub fn input_properties(&self) -> Vec<&[u8]> {
         match self {
             AggregationStep::Apply(expression, _) | AggregationStep::Filter(expression) => {
-                expression.properties()
+                expression.referenced_properties()
             }
             AggregationStep::Group(keys, reducers) => keys
                 .iter()
                 .map(Vec::as_slice)
-                .chain(reducers.iter().flat_map(Reducer::inputs))
+                .chain(reducers.iter().flat_map(Reducer::input_properties))
                 .collect(),
             AggregationStep::Sort(keys, _) => keys.iter().map(|(name, _)| &**name).collect(),
             AggregationStep::Limit(_) => Vec::new(),
@@ -114,11 +114,11 @@ pub struct Pipeline<'p> {
     steps: &'p [AggregationStep],
     states: Vec<StepState>,
     results: Vec<Row>,
-    host: &'p dyn Host,
+    host: &'p dyn SearchHost,
 }
 
 impl<'p> Pipeline<'p> {
-    pub fn new(steps: &'p [AggregationStep], host: &'p dyn Host) -> Pipeline<'p> {
+    pub fn new(steps: &'p [AggregationStep], host: &'p dyn SearchHost) -> Pipeline<'p> {
         let states = steps.iter().map(|_| StepState::default()).collect();
         Pipeline { steps, states, results: Vec::new(), host }
     }
@@ -128,7 +128,7 @@ impl<'p> Pipeline<'p> {
     }
 
     /// Adds an already accumulated group to an
-    /// [unordered grouping](Aggregation::unordered_grouping). The key must not have been added
+    /// [unordered grouping](Aggregation::order_independent_grouping). The key must not have been added
     /// before.
     pub fn push_group(&mut self, key: Vec<Value>, accumulators: Vec<Accumulator>) {
         let state = &mut self.states[0];
@@ -143,13 +143,13 @@ impl<'p> Pipeline<'p> {
             state.seen += 1;
             match step {
                 AggregationStep::Apply(expression, name) => {
-                    expression.check_input(&row, host)?;
+                    expression.check_input_size(&row, host)?;
                     host.spend(lookup_cost(row.fields.len(), name))?;
                     row.set(name, expression.evaluate(&row, host)?);
                 }
                 AggregationStep::Filter(expression) => {
-                    expression.check_input(&row, host)?;
-                    if !expression.evaluate(&row, host)?.is_true() {
+                    expression.check_input_size(&row, host)?;
+                    if !expression.evaluate(&row, host)?.is_truthy() {
                         return Ok(());
                     }
                 }
@@ -195,9 +195,14 @@ impl<'p> Pipeline<'p> {
 }
 
 impl StepState {
-    fn sort(&mut self, keys: &[(Vec<u8>, Direction)], most: usize, host: &dyn Host) -> Result<()> {
+    fn sort(
+        &mut self,
+        keys: &[(Vec<u8>, Direction)],
+        most: usize,
+        host: &dyn SearchHost,
+    ) -> Result<()> {
         let weight = keys.len().max(1) * comparison_weight(self.rows.iter().map(Row::memory_usage));
-        sort(&mut self.rows, weight, host, &|one, other| {
+        sort_within_budget(&mut self.rows, weight, host, &|one, other| {
             let mut by_key =
                 keys.iter().map(|(name, it)| it.compare_optional(one.find(name), other.find(name)));
             by_key.find(|ordering| ordering.is_ne()).unwrap_or(Ordering::Equal)
@@ -213,9 +218,9 @@ impl StepState {
         names: &[Vec<u8>],
         reducers: &[Reducer],
         row: &Row,
-        host: &dyn Host,
+        host: &dyn SearchHost,
     ) -> Result<()> {
-        let choices = names.iter().map(|name| match row.read(name, host)? {
+        let choices = names.iter().map(|name| match row.get_with_budget(name, host)? {
             Value::List(items) if !items.is_empty() => Ok(&items[..]),
             value => Ok(std::slice::from_ref(value)),
         });
@@ -236,7 +241,7 @@ impl StepState {
             }
             for (reducer, accumulator) in reducers.iter().zip(&mut self.groups[number]) {
                 host.spend(1)?;
-                reducer.add(accumulator, row, host)?;
+                reducer.accumulate(accumulator, row, host)?;
             }
         }
         Ok(())
@@ -246,7 +251,7 @@ impl StepState {
         &mut self,
         names: &[Vec<u8>],
         reducers: &[Reducer],
-        host: &dyn Host,
+        host: &dyn SearchHost,
     ) -> Result<()> {
         host.reserve(self.groups.len() * size_of::<Row>())?;
         self.rows.resize_with(self.groups.len(), Row::default);
@@ -255,7 +260,7 @@ impl StepState {
             let results = reducers
                 .iter()
                 .zip(accumulators)
-                .map(|(it, all)| (&it.name, all.len(), it.result(all)));
+                .map(|(it, all)| (&it.name, all.len(), it.finalize(all)));
             let row = &mut self.rows[number];
             let keys = names.iter().zip(key).map(|(name, value)| (name, 0, value.0));
             for (name, reduced, value) in keys.chain(results) {

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use super::{Ordered, strip_property_prefix};
 use crate::budget::SearchBudget;
-use crate::error::{Result, SearchError, invalid, sanitize_for_error};
+use crate::error::{Result, SearchError, invalid_request, sanitize_for_error};
 use crate::row::{Direction, Row, Value};
-use crate::words::{ArgumentReader, bad_arguments};
+use crate::words::{ArgumentReader, bad_arguments_error};
 
 #[derive(Debug)]
 pub struct Reducer {
@@ -71,7 +71,7 @@ impl Reducer {
             "TOLIST" => Function::ToList,
             "QUANTILE" => match list.next_number(&name)? {
                 part @ 0.0..=1.0 => Function::Quantile(part),
-                _ => return Err(invalid("Percentage must be between 0.0 and 1.0")),
+                _ => return Err(invalid_request("Percentage must be between 0.0 and 1.0")),
             },
             "FIRST_VALUE" if list.consume_keyword("BY") => {
                 let by = strip_property_prefix(list.next_value("BY")?);
@@ -83,10 +83,10 @@ impl Reducer {
             "FIRST_VALUE" => Function::FirstValue(None),
             "RANDOM_SAMPLE" => Function::RandomSample(list.next_number(&name)?),
             "COLLECT" => return Err(SearchError::Unsupported(name)),
-            _ => return Err(invalid(format!("No such reducer: {name}"))),
+            _ => return Err(invalid_request(format!("No such reducer: {name}"))),
         };
         if list.peek().is_some() {
-            return Err(bad_arguments(&name, "Too many arguments"));
+            return Err(bad_arguments_error(&name, "Too many arguments"));
         }
         let name = match words.consume_keyword("AS") {
             true => words.next_value("AS")?.to_vec(),
@@ -99,27 +99,36 @@ impl Reducer {
         Ok(Reducer { name, function, input })
     }
 
-    pub fn inputs(&self) -> impl Iterator<Item = &[u8]> {
+    pub fn input_properties(&self) -> impl Iterator<Item = &[u8]> {
         let by =
             if let Function::FirstValue(Some((by, _))) = &self.function { Some(by) } else { None };
         self.input.iter().chain(by).map(Vec::as_slice)
     }
 
-    pub(super) fn ignores_order(&self) -> bool {
+    pub(super) fn is_order_independent(&self) -> bool {
         !matches!(
             self.function,
             Function::ToList | Function::FirstValue(_) | Function::RandomSample(_)
         )
     }
 
-    pub fn add(&self, all: &mut Accumulator, row: &Row, memory: &dyn SearchBudget) -> Result<()> {
-        let value = self.input.as_ref().map_or(Ok(&Value::Null), |name| row.read(name, memory))?;
-        match (&self.function, value.number()) {
+    pub fn accumulate(
+        &self,
+        all: &mut Accumulator,
+        row: &Row,
+        memory: &dyn SearchBudget,
+    ) -> Result<()> {
+        let value = self
+            .input
+            .as_ref()
+            .map_or(Ok(&Value::Null), |name| row.get_with_budget(name, memory))?;
+        match (&self.function, value.to_number()) {
             (Function::Count, _) => {}
             (Function::FirstValue(Some(_)), _) if *value == Value::Null => {}
             (Function::FirstValue(by), _) => {
-                let key =
-                    by.as_ref().map_or(Ok(&Value::Null), |(name, _)| row.read(name, memory))?;
+                let key = by
+                    .as_ref()
+                    .map_or(Ok(&Value::Null), |(name, _)| row.get_with_budget(name, memory))?;
                 let is_first = match (by, all.values.get(1)) {
                     (_, None) => true,
                     (Some((_, direction)), Some(best)) => direction.compare(key, best).is_lt(),
@@ -164,7 +173,7 @@ impl Reducer {
         Ok(())
     }
 
-    pub(super) fn result(&self, all: Accumulator) -> Value {
+    pub(super) fn finalize(&self, all: Accumulator) -> Value {
         let Accumulator { count, number, mut values, distinct } = all;
         Value::Number(match self.function {
             Function::Count => count as f64,
@@ -183,7 +192,7 @@ impl Reducer {
             Function::Sum | Function::Min | Function::Max => number,
             Function::Average => number / count as f64,
             Function::Deviation => {
-                let numbers = || values.iter().filter_map(Value::number);
+                let numbers = || values.iter().filter_map(Value::to_number);
                 let mean = numbers().sum::<f64>() / count as f64;
                 (numbers().map(|it| (it - mean).powi(2)).sum::<f64>() / (count - 1) as f64).sqrt()
             }

@@ -11,15 +11,15 @@ use crate::row::Value;
 const LONGEST_FORMAT: usize = 1024;
 
 fn time(arguments: Arguments<'_>) -> Option<DateTime<Utc>> {
-    DateTime::from_timestamp(arguments[0].number().filter(|it| *it >= 0.0)? as i64, 0)
+    DateTime::from_timestamp(arguments[0].to_number().filter(|it| *it >= 0.0)? as i64, 0)
 }
 
 fn seconds(time: NaiveDateTime) -> Value {
     Value::Number(time.and_utc().timestamp() as f64)
 }
 
-pub(super) fn format(arguments: Arguments<'_>) -> Option<Value> {
-    let pattern = arguments.get(1).map_or(Some(b"%FT%TZ".into()), |pattern| pattern.text())?;
+pub(super) fn format_timestamp(arguments: Arguments<'_>) -> Option<Value> {
+    let pattern = arguments.get(1).map_or(Some(b"%FT%TZ".into()), |pattern| pattern.to_text())?;
     let pattern = str::from_utf8(&pattern).ok().filter(|it| it.len() <= LONGEST_FORMAT)?;
     let mut text = String::new();
     write!(text, "{}", time(arguments)?.format(pattern)).ok()?;
@@ -27,8 +27,8 @@ pub(super) fn format(arguments: Arguments<'_>) -> Option<Value> {
 }
 
 pub(super) fn parse(arguments: Arguments<'_>) -> Option<Value> {
-    let text = arguments[0].text()?;
-    let pattern = arguments[1].text()?;
+    let text = arguments[0].to_text()?;
+    let pattern = arguments[1].to_text()?;
     let text = str::from_utf8(&text).ok()?;
     let pattern = str::from_utf8(&pattern).ok()?;
     let midnight = |_| NaiveDate::parse_from_str(text, pattern).map(NaiveDateTime::from);

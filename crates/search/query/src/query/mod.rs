@@ -14,7 +14,7 @@ use std::sync::Arc;
 use aryavarth_types::geo::Point;
 
 pub(crate) use self::brackets::{parse_bound, parse_geo_radius};
-use crate::budget::Host;
+use crate::budget::SearchHost;
 use crate::error::Result;
 use crate::schema::FieldNumber;
 use crate::text::Language;
@@ -25,13 +25,13 @@ pub struct Query {
     pub nearest: Option<KnnQuery>,
     /// The `VECTOR_RANGE` conditions whose distance is included in the results, each with its
     /// property name.
-    pub ranges: Vec<(Vec<u8>, Arc<Similarity>)>,
+    pub ranges: Vec<(Vec<u8>, Arc<SimilarityQuery>)>,
 }
 
 #[derive(Debug)]
 pub enum Node {
     All,
-    And(Vec<Node>, Proximity),
+    And(Vec<Node>, ProximityConstraint),
     /// Matches documents that match any child. An empty union matches nothing.
     Or(Vec<Node>),
     Not(Box<Node>),
@@ -44,12 +44,12 @@ pub enum Node {
     /// Matches points within a circle, given by its center and its radius in meters.
     Circle(FieldNumber, Point, f64),
     Missing(FieldNumber),
-    Similar(Arc<Similarity>),
+    Similar(Arc<SimilarityQuery>),
 }
 
 /// How close to each other the words of an intersection must be.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Proximity {
+pub struct ProximityConstraint {
     /// Maximum number of unrelated words between the matched words, or `None` for no limit.
     pub slop: Option<usize>,
     pub is_ordered: bool,
@@ -72,7 +72,7 @@ pub enum Pattern {
 
 /// The query vector and parameters of a vector similarity search.
 #[derive(Debug)]
-pub struct Similarity {
+pub struct SimilarityQuery {
     pub field: FieldNumber,
     pub vector: Vec<f32>,
     /// The maximum distance of a match, which is infinite for `KNN` queries.
@@ -84,7 +84,7 @@ pub struct Similarity {
 #[derive(Debug)]
 pub struct KnnQuery {
     pub count: usize,
-    pub to: Similarity,
+    pub to: SimilarityQuery,
     /// The property name under which results report their distance.
     pub name: Vec<u8>,
 }
@@ -100,7 +100,7 @@ pub(crate) struct QueryOptions<'a> {
     pub language: Language,
     pub is_verbatim: bool,
     pub keeps_stop_words: bool,
-    pub proximity: Proximity,
+    pub proximity: ProximityConstraint,
     /// The text fields to which `INFIELDS` restricts the search.
     pub fields: Option<Vec<FieldNumber>>,
 }
@@ -115,14 +115,14 @@ impl Node {
     pub const NOTHING: Node = Node::Or(Vec::new());
 }
 
-impl Proximity {
-    pub const ANY: Proximity = Proximity { slop: None, is_ordered: false };
-    pub const PHRASE: Proximity = Proximity { slop: Some(0), is_ordered: true };
+impl ProximityConstraint {
+    pub const ANY: ProximityConstraint = ProximityConstraint { slop: None, is_ordered: false };
+    pub const PHRASE: ProximityConstraint = ProximityConstraint { slop: Some(0), is_ordered: true };
 
     /// Returns whether one position can be chosen from each sorted list such that the slop and
     /// ordering constraints are satisfied.
     #[inline]
-    pub fn is_satisfied_by(self, lists: &[&[u32]], host: &dyn Host) -> Result<bool> {
+    pub fn is_satisfied_by(self, lists: &[&[u32]], host: &dyn SearchHost) -> Result<bool> {
         let longest = self.slop.map_or(usize::MAX, |slop| slop.saturating_add(lists.len() - 1));
         let from = |list: &[u32], at: u32| list.get(list.partition_point(|it| *it < at)).copied();
         let may_be_first = if self.is_ordered { &lists[..1] } else { lists };
@@ -147,7 +147,7 @@ impl Proximity {
 
 impl Pattern {
     /// Returns the number of work units needed to match this pattern against `term`.
-    pub fn cost(&self, term: &[u8]) -> usize {
+    pub fn match_cost(&self, term: &[u8]) -> usize {
         match self {
             Pattern::Fuzzy(word, _) => 1 + term.len().min(word.len()).pow(2) / 256,
             _ => 1 + term.len() / 8,

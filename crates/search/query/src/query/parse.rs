@@ -15,9 +15,11 @@ use std::sync::Arc;
 
 use super::scanner::Scanner;
 use super::terms::LeadingToken;
-use super::{Node, Proximity, Query, QueryOptions, Similarity, brackets, terms, vectors};
+use super::{
+    Node, ProximityConstraint, Query, QueryOptions, SimilarityQuery, brackets, terms, vectors,
+};
 use crate::budget::SearchBudget;
-use crate::error::{Result, SearchError, check_limit, invalid, sanitize_for_error};
+use crate::error::{Result, SearchError, check_limit, invalid_request, sanitize_for_error};
 use crate::schema::{FieldNumber, Flag, Schema};
 use crate::words::{parse, parse_number};
 
@@ -37,7 +39,7 @@ pub(super) struct Parser<'a> {
     pub input: Scanner<'a>,
     pub schema: &'a Schema,
     pub options: &'a QueryOptions<'a>,
-    pub ranges: Vec<(Vec<u8>, Arc<Similarity>)>,
+    pub ranges: Vec<(Vec<u8>, Arc<SimilarityQuery>)>,
     memory: &'a dyn SearchBudget,
     depth: usize,
     terms: usize,
@@ -70,20 +72,20 @@ impl Query {
         let is_nearest = parser.input.consume_token_pair(["=>", "["]);
         let nearest = is_nearest.then(|| vectors::parse_knn(&mut parser)).transpose()?;
         if parser.peek().is_some() {
-            return Err(parser.input.error());
+            return Err(parser.input.syntax_error());
         }
         Ok(Query { filter: filter.unwrap_or(Node::NOTHING), nearest, ranges: parser.ranges })
     }
 }
 
 impl Parser<'_> {
-    pub fn is_first_dialect(&self) -> bool {
+    pub fn is_dialect_1(&self) -> bool {
         self.options.dialect == 1
     }
 
     /// Counts a term and its size against the query limits, which a query could otherwise evade by
     /// reusing a long parameter.
-    pub fn count_term(&mut self, bytes: usize) -> Result<()> {
+    pub fn charge_term_to_limits(&mut self, bytes: usize) -> Result<()> {
         (self.terms, self.bytes) = (self.terms + 1, self.bytes + bytes);
         // Charge for the linear scan that finds the term's field, and for stemming the word.
         self.memory.spend(1 + self.schema.fields.len() / 64 + bytes / 32)?;
@@ -96,7 +98,7 @@ impl Parser<'_> {
         loop {
             let next = self.input.peek()?;
             let is_ignored = match next {
-                b'=' => !self.input.rest().starts_with(b"=>"),
+                b'=' => !self.input.remaining_input().starts_with(b"=>"),
                 b'\\' => !self.input.is_at_word(),
                 b'\'' => !terms::is_at_quote(self),
                 _ => IGNORED.contains(&next) || next.is_ascii_control(),
@@ -149,7 +151,7 @@ impl Parser<'_> {
     }
 
     fn expression(&mut self, scope: &TextFieldScope) -> ParsedNode {
-        match self.is_first_dialect() {
+        match self.is_dialect_1() {
             true => self.intersection(b"", |parser| parser.alternatives(scope)),
             false => self.union(|parser| parser.intersection(b"", |parser| parser.unary(scope))),
         }
@@ -190,7 +192,7 @@ impl Parser<'_> {
     fn unary(&mut self, scope: &TextFieldScope) -> ParsedNode {
         self.depth += 1;
         check_limit(self.depth, MAX_DEPTH, "nested parts of a query")?;
-        self.count_term(0)?;
+        self.charge_term_to_limits(0)?;
         let node = if !self.is_at_negative_number() && self.take(b'-') {
             self.operand(scope, b"-~\"")?.map(|node| Node::Not(node.into()))
         } else if self.take(b'~') {
@@ -204,13 +206,13 @@ impl Parser<'_> {
     }
 
     fn is_at_negative_number(&mut self) -> bool {
-        self.peek().is_some() && matches!(self.input.rest(), [b'-', b'0'..=b'9', ..])
+        self.peek().is_some() && matches!(self.input.remaining_input(), [b'-', b'0'..=b'9', ..])
     }
 
     /// Parses the operand of `-` or `~`. In dialect 1, it extends up to one of the characters in
     /// `ends`.
     fn operand(&mut self, scope: &TextFieldScope, ends: &[u8]) -> ParsedNode {
-        match self.is_first_dialect() {
+        match self.is_dialect_1() {
             true => self.intersection(ends, |parser| parser.alternatives(scope)),
             false => self.with_patterns(scope),
         }
@@ -219,21 +221,21 @@ impl Parser<'_> {
     fn primary(&mut self, scope: &TextFieldScope) -> ParsedNode {
         if self.take(b'(') {
             let node = self.expression(scope)?;
-            return if self.take(b')') { Ok(node) } else { Err(self.input.error()) };
+            return if self.take(b')') { Ok(node) } else { Err(self.input.syntax_error()) };
         }
         if self.take(b'@') {
             return self.field_condition(scope);
         }
-        if !self.is_first_dialect() && self.input.consume_token_pair(["ismissing", "("]) {
+        if !self.is_dialect_1() && self.input.consume_token_pair(["ismissing", "("]) {
             self.input.expect("@")?;
             let number = self.parse_known_field()?;
             self.input.expect(")")?;
             if !self.schema.fields[number].has_flag(Flag::IndexMissing) {
-                return Err(invalid("'ismissing' requires a field with 'INDEXMISSING'"));
+                return Err(invalid_request("'ismissing' requires a field with 'INDEXMISSING'"));
             }
             return Ok(Some(Node::Missing(number)));
         }
-        match self.is_first_dialect()
+        match self.is_dialect_1()
             && matches!(self.start(), LeadingToken::Word | LeadingToken::Number)
         {
             true => self.plain_words(scope),
@@ -245,10 +247,10 @@ impl Parser<'_> {
     fn field_condition(&mut self, outer: &TextFieldScope) -> ParsedNode {
         let start = self.input.at - 1;
         let mut fields = vec![self.field()?];
-        while self.input.take_adjacent("|") {
-            self.input.take_adjacent("@");
+        while self.input.consume_adjacent_token("|") {
+            self.input.consume_adjacent_token("@");
             fields.push(self.field()?);
-            self.count_term(0)?;
+            self.charge_term_to_limits(0)?;
         }
         let single = if let [field] = fields[..] { field } else { None };
         if !self.input.consume_token(":") {
@@ -261,11 +263,11 @@ impl Parser<'_> {
             return brackets::parse(self, single, start).map(Some);
         }
         for field in &fields {
-            self.expect_kind(*field, "TEXT", start)?;
+            self.expect_field_kind(*field, "TEXT", start)?;
         }
         let scope =
             self.scope(fields.into_iter().flatten().filter(|it| outer.binary_search(it).is_ok()));
-        if self.is_first_dialect() { self.alternatives(&scope) } else { self.with_patterns(&scope) }
+        if self.is_dialect_1() { self.alternatives(&scope) } else { self.with_patterns(&scope) }
     }
 
     /// Parses a field name. An unknown field matches nothing in dialect 1, and is an error in later
@@ -273,9 +275,9 @@ impl Parser<'_> {
     fn field(&mut self) -> Result<Option<FieldNumber>> {
         let offset = self.input.at.saturating_sub(1);
         let name = self.input.read_word();
-        match self.schema.find(&name) {
-            None if name.is_empty() => Err(self.input.error()),
-            None if !self.is_first_dialect() => Err(invalid(format!(
+        match self.schema.find_field(&name) {
+            None if name.is_empty() => Err(self.input.syntax_error()),
+            None if !self.is_dialect_1() => Err(invalid_request(format!(
                 "Unknown field at offset {offset} near {}",
                 sanitize_for_error(&name)
             ))),
@@ -284,20 +286,20 @@ impl Parser<'_> {
     }
 
     pub fn parse_known_field(&mut self) -> Result<FieldNumber> {
-        self.field()?.ok_or_else(|| self.input.error())
+        self.field()?.ok_or_else(|| self.input.syntax_error())
     }
 
     /// Returns the field if it is indexed and of the expected kind. In dialect 2 and later, a
     /// different kind is an error.
-    pub fn expect_kind(
+    pub fn expect_field_kind(
         &self,
         field: Option<FieldNumber>,
         kind: &str,
         offset: usize,
     ) -> Result<Option<FieldNumber>> {
         match field.filter(|number| self.schema.fields[*number].kind.name() == kind) {
-            None if !self.is_first_dialect() => {
-                Err(invalid(format!("Expected a {kind} field at offset {offset}")))
+            None if !self.is_dialect_1() => {
+                Err(invalid_request(format!("Expected a {kind} field at offset {offset}")))
             }
             found => {
                 Ok(found.filter(|number| !self.schema.fields[*number].has_flag(Flag::NoIndex)))
@@ -317,9 +319,13 @@ impl Parser<'_> {
     fn with_attributes(&mut self, mut node: Option<Node>) -> ParsedNode {
         let mut weight = None;
         for (name, value) in self.input.parse_attributes()? {
-            let wrong =
-                || invalid(format!("Invalid value ({}) for `{name}`", sanitize_for_error(value)));
-            let mut unused = Proximity::ANY;
+            let wrong = || {
+                invalid_request(format!(
+                    "Invalid value ({}) for `{name}`",
+                    sanitize_for_error(value)
+                ))
+            };
+            let mut unused = ProximityConstraint::ANY;
             let proximity = if let Some(Node::And(_, it)) = &mut node { it } else { &mut unused };
             match name.as_str() {
                 "weight" => {
@@ -330,7 +336,7 @@ impl Parser<'_> {
                 "inorder" => proximity.is_ordered = parse_switch(value).ok_or_else(wrong)?,
                 "phonetic" if parse_switch(value) == Some(false) => {}
                 "phonetic" => return Err(SearchError::unsupported(b"PHONETIC")),
-                _ => return Err(invalid(format!("Invalid attribute {name}"))),
+                _ => return Err(invalid_request(format!("Invalid attribute {name}"))),
             }
         }
         Ok(match weight {

@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 
-use crate::error::{Result, SearchError, check_limit, invalid, sanitize_for_error};
+use crate::error::{Result, SearchError, check_limit, invalid_request, sanitize_for_error};
 use crate::text::{self, is_word_byte};
 
 /// Maximum length in bytes of a parameter used as a number or name inside brackets. It is limited
@@ -16,16 +16,16 @@ pub(super) struct Scanner<'a> {
 }
 
 impl<'a> Scanner<'a> {
-    pub fn rest(&self) -> &'a [u8] {
+    pub fn remaining_input(&self) -> &'a [u8] {
         &self.text[self.at..]
     }
 
-    pub fn error(&self) -> SearchError {
+    pub fn syntax_error(&self) -> SearchError {
         SearchError::syntax(self.text, self.at)
     }
 
     pub fn consume_while(&mut self, is_passed: impl Fn(u8) -> bool) -> &'a [u8] {
-        let rest = self.rest();
+        let rest = self.remaining_input();
         let length = rest.iter().take_while(|byte| is_passed(**byte)).count();
         self.at += length;
         &rest[..length]
@@ -34,13 +34,13 @@ impl<'a> Scanner<'a> {
     /// Skips whitespace and returns the next byte without consuming it.
     pub fn peek(&mut self) -> Option<u8> {
         self.consume_while(|byte| byte.is_ascii_whitespace());
-        self.rest().first().copied()
+        self.remaining_input().first().copied()
     }
 
     /// Consumes the token `sign` if it comes next, without skipping whitespace. The comparison is
     /// case-insensitive.
-    pub fn take_adjacent(&mut self, sign: &str) -> bool {
-        let start = self.rest().get(..sign.len());
+    pub fn consume_adjacent_token(&mut self, sign: &str) -> bool {
+        let start = self.remaining_input().get(..sign.len());
         let is_next = start.is_some_and(|start| start.eq_ignore_ascii_case(sign.as_bytes()));
         self.at += if is_next { sign.len() } else { 0 };
         is_next
@@ -48,7 +48,7 @@ impl<'a> Scanner<'a> {
 
     pub fn consume_token(&mut self, sign: &str) -> bool {
         self.peek();
-        self.take_adjacent(sign)
+        self.consume_adjacent_token(sign)
     }
 
     /// Consumes both tokens if they come next, and otherwise consumes nothing.
@@ -60,11 +60,11 @@ impl<'a> Scanner<'a> {
     }
 
     pub fn expect(&mut self, sign: &str) -> Result<()> {
-        if self.consume_token(sign) { Ok(()) } else { Err(self.error()) }
+        if self.consume_token(sign) { Ok(()) } else { Err(self.syntax_error()) }
     }
 
     pub fn read_escaped_while(&mut self, is_part: impl Fn(u8) -> bool) -> Vec<u8> {
-        let (word, length) = text::read_escaped(self.rest(), is_part);
+        let (word, length) = text::read_escaped(self.remaining_input(), is_part);
         self.at += length;
         word
     }
@@ -74,7 +74,7 @@ impl<'a> Scanner<'a> {
     }
 
     pub fn is_at_word(&self) -> bool {
-        match *self.rest() {
+        match *self.remaining_input() {
             [b'\\', sign, ..] => !sign.is_ascii_alphanumeric(),
             [byte, ..] => is_word_byte(byte),
             [] => false,
@@ -84,9 +84,9 @@ impl<'a> Scanner<'a> {
     /// Reads up to the closing quote and returns the enclosed text, with its backslash escapes
     /// intact.
     pub fn read_until_quote(&mut self, quote: u8) -> Result<&'a [u8]> {
-        let rest = self.rest();
+        let rest = self.remaining_input();
         let mut length = 0;
-        while *rest.get(length).ok_or_else(|| self.error())? != quote {
+        while *rest.get(length).ok_or_else(|| self.syntax_error())? != quote {
             length += if rest[length] == b'\\' { 2 } else { 1 };
         }
         self.at += length + 1;
@@ -96,24 +96,26 @@ impl<'a> Scanner<'a> {
     /// Reads the parameter name after a `$` and returns the parameter's value.
     pub fn read_parameter(&mut self) -> Result<&'a [u8]> {
         let name = self.consume_while(is_word_byte);
-        self.parameter_named(name)
+        self.lookup_parameter(name)
     }
 
-    pub fn parameter_named(&self, name: &[u8]) -> Result<&'a [u8]> {
+    pub fn lookup_parameter(&self, name: &[u8]) -> Result<&'a [u8]> {
         let value = self.parameters.get(name).copied();
-        value.ok_or_else(|| invalid(format!("No such parameter `{}`", sanitize_for_error(name))))
+        value.ok_or_else(|| {
+            invalid_request(format!("No such parameter `{}`", sanitize_for_error(name)))
+        })
     }
 
     /// Reads one argument inside brackets, which is a number, a keyword or a parameter.
     pub fn read_argument(&mut self) -> Result<&'a [u8]> {
         self.consume_while(|byte| byte.is_ascii_whitespace() || byte == b',');
-        if self.take_adjacent("$") {
+        if self.consume_adjacent_token("$") {
             let value = self.read_parameter()?;
             return check_limit(value.len(), LONGEST_ARGUMENT, "bytes in a number or a name")
                 .map(|()| value);
         }
         let word = self.consume_while(|byte| is_word_byte(byte) || b"+-.".contains(&byte));
-        if word.is_empty() { Err(self.error()) } else { Ok(word) }
+        if word.is_empty() { Err(self.syntax_error()) } else { Ok(word) }
     }
 
     /// Reads an [argument](Scanner::read_argument) and converts it with `parse`, reporting a syntax

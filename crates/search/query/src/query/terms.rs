@@ -2,9 +2,9 @@
 
 use super::parse::{ParsedNode, Parser, TextFieldScope};
 use super::scanner::{Scanner, unescape};
-use super::{Node, Pattern, Proximity};
+use super::{Node, Pattern, ProximityConstraint};
 use crate::document::normalize_tag;
-use crate::error::{Result, SearchError, check_limit, invalid};
+use crate::error::{Result, SearchError, check_limit, invalid_request};
 use crate::schema::{FieldNumber, Flag};
 use crate::text::{self, is_word_byte, lower_case};
 use crate::words::parse_number;
@@ -26,11 +26,11 @@ pub(super) enum LeadingToken {
 }
 
 pub(super) fn leading_token(parser: &Parser<'_>) -> LeadingToken {
-    let rest = parser.input.rest();
+    let rest = parser.input.remaining_input();
     let (word, length) = literal(rest);
     match rest {
         [b'%' | b'$', ..] => LeadingToken::Pattern,
-        [b'w', b'\'', ..] if !parser.is_first_dialect() => LeadingToken::Pattern,
+        [b'w', b'\'', ..] if !parser.is_dialect_1() => LeadingToken::Pattern,
         _ if rest.get(length) == Some(&b'*') => LeadingToken::Pattern,
         [b'-' | b'0'..=b'9', ..] if parse_number(&rest[..length]).is_some() => LeadingToken::Number,
         _ if length == 0 || is_stop_word(parser, &lower_case(word)) => LeadingToken::Other,
@@ -42,7 +42,7 @@ pub(super) fn leading_token(parser: &Parser<'_>) -> LeadingToken {
 /// apostrophe.
 pub(super) fn is_at_quote(parser: &Parser<'_>) -> bool {
     let (before, rest) = parser.input.text.split_at(parser.input.at);
-    !parser.is_first_dialect()
+    !parser.is_dialect_1()
         && !before.last().is_some_and(|byte| is_word_byte(*byte))
         && rest.strip_prefix(b"'").is_some_and(|rest| rest.contains(&b'\''))
 }
@@ -51,10 +51,10 @@ pub(super) fn is_at_quote(parser: &Parser<'_>) -> bool {
 pub(super) fn parse_text_term(parser: &mut Parser<'_>, scope: &TextFieldScope) -> ParsedNode {
     let language = parser.options.language;
     let term = |pattern| match &pattern {
-        Pattern::Prefix(text) | Pattern::Glob(text) if language.splits_into_ideographs(text) => {
+        Pattern::Prefix(text) | Pattern::Glob(text) if language.contains_ideographs(text) => {
             Err(in_pattern())
         }
-        Pattern::Fuzzy(text, _) if language.splits_into_ideographs(text.as_bytes()) => {
+        Pattern::Fuzzy(text, _) if language.contains_ideographs(text.as_bytes()) => {
             Err(in_pattern())
         }
         _ => Ok(Some(Node::Term(scope.clone(), pattern))),
@@ -62,35 +62,43 @@ pub(super) fn parse_text_term(parser: &mut Parser<'_>, scope: &TextFieldScope) -
     if let Some(pattern) = wildcard(parser)? {
         return term(Pattern::Glob(lower_case(pattern)));
     }
-    if let [quote @ (b'"' | b'\''), ..] = *parser.input.rest() {
+    if let [quote @ (b'"' | b'\''), ..] = *parser.input.remaining_input() {
         parser.input.at += 1;
         let text = parser.input.read_until_quote(quote)?;
-        if !text.is_empty() && parser.input.take_adjacent("*") {
+        if !text.is_empty() && parser.input.consume_adjacent_token("*") {
             let prefix = pattern(parser, End::Closed, lower_case(unescape(text)), End::Open)?;
             return prefix.map_or(Ok(Some(Node::NOTHING)), term);
         }
         return phrase(parser, scope, text);
     }
     let fuzziness = parser.input.consume_while(|byte| byte == b'%').len();
-    let left =
-        if fuzziness == 0 && parser.input.take_adjacent("*") { End::Open } else { End::Closed };
+    let left = if fuzziness == 0 && parser.input.consume_adjacent_token("*") {
+        End::Open
+    } else {
+        End::Closed
+    };
     let word = lower_case(word(parser)?);
-    parser.count_term(word.len())?;
+    parser.charge_term_to_limits(word.len())?;
     if word.is_empty() {
-        return if left == End::Open { Ok(Some(Node::All)) } else { Err(parser.input.error()) };
+        return if left == End::Open {
+            Ok(Some(Node::All))
+        } else {
+            Err(parser.input.syntax_error())
+        };
     }
     if fuzziness > 0 {
-        if fuzziness > MAX_FUZZINESS || !parser.input.take_adjacent(&"%".repeat(fuzziness)) {
-            return Err(parser.input.error());
+        if fuzziness > MAX_FUZZINESS || !parser.input.consume_adjacent_token(&"%".repeat(fuzziness))
+        {
+            return Err(parser.input.syntax_error());
         }
         check_limit(word.len(), LONGEST_PATTERN, "bytes in a pattern")?;
         return term(Pattern::Fuzzy(String::from_utf8_lossy(&word).into_owned(), fuzziness));
     }
-    let right = if parser.input.take_adjacent("*") { End::Open } else { End::Closed };
+    let right = if parser.input.consume_adjacent_token("*") { End::Open } else { End::Closed };
     // Ideographic (CJK) text is searched as a phrase that can match anywhere, so a `*` next to an
     // ideograph has no effect.
     let is_bounded = |end, byte: Option<&u8>| end == End::Closed || !byte.is_some_and(u8::is_ascii);
-    if language.splits_into_ideographs(&word)
+    if language.contains_ideographs(&word)
         && is_bounded(left, word.first())
         && is_bounded(right, word.last())
     {
@@ -112,10 +120,10 @@ fn in_pattern() -> SearchError {
 
 /// Reads a word, number or parameter value. Returns an empty vector if none follows.
 fn word(parser: &mut Parser<'_>) -> Result<Vec<u8>> {
-    if !parser.is_first_dialect() && parser.input.take_adjacent("$") {
+    if !parser.is_dialect_1() && parser.input.consume_adjacent_token("$") {
         return Ok(unescape(parser.input.read_parameter()?));
     }
-    let (word, length) = literal(parser.input.rest());
+    let (word, length) = literal(parser.input.remaining_input());
     parser.input.at += length;
     Ok(word)
 }
@@ -157,24 +165,30 @@ fn phrase(parser: &mut Parser<'_>, scope: &TextFieldScope, text: &[u8]) -> Parse
         check_empty(parser, scope)?;
         return Ok(Some(term(Vec::new())));
     }
-    let parameter = text.strip_prefix(b"$").and_then(|it| parser.input.parameter_named(it).ok());
+    let parameter = text.strip_prefix(b"$").and_then(|it| parser.input.lookup_parameter(it).ok());
     let text = parameter.unwrap_or(text);
     let mut nodes = Vec::new();
-    parser.count_term(text.len())?;
-    for word in text::words(text, parser.options.language) {
-        parser.count_term(0)?;
+    parser.charge_term_to_limits(text.len())?;
+    for word in text::tokenize(text, parser.options.language) {
+        parser.charge_term_to_limits(0)?;
         if !is_stop_word(parser, &word) {
             nodes.push(term(word));
         }
     }
-    Ok(if nodes.len() > 1 { Some(Node::And(nodes, Proximity::PHRASE)) } else { nodes.pop() })
+    Ok(if nodes.len() > 1 {
+        Some(Node::And(nodes, ProximityConstraint::PHRASE))
+    } else {
+        nodes.pop()
+    })
 }
 
 fn check_empty(parser: &Parser<'_>, fields: &[FieldNumber]) -> Result<()> {
     match fields {
-        [field] if !parser.schema.fields[*field].has_flag(Flag::IndexEmpty) => Err(invalid(
-            "Use `INDEXEMPTY` in field creation in order to index and query for empty strings",
-        )),
+        [field] if !parser.schema.fields[*field].has_flag(Flag::IndexEmpty) => {
+            Err(invalid_request(
+                "Use `INDEXEMPTY` in field creation in order to index and query for empty strings",
+            ))
+        }
         _ => Ok(()),
     }
 }
@@ -185,7 +199,8 @@ pub(super) fn parse_tag_list(
     field: Option<FieldNumber>,
     offset: usize,
 ) -> Result<Node> {
-    let scope: TextFieldScope = parser.expect_kind(field, "TAG", offset)?.into_iter().collect();
+    let scope: TextFieldScope =
+        parser.expect_field_kind(field, "TAG", offset)?.into_iter().collect();
     let mut nodes = Vec::new();
     loop {
         nodes.extend(tag(parser, &scope)?.map(|pattern| Node::Term(scope.clone(), pattern)));
@@ -202,9 +217,9 @@ fn tag(parser: &mut Parser<'_>, scope: &TextFieldScope) -> Result<Option<Pattern
     if let Some(pattern) = wildcard(parser)? {
         return Ok(Some(Pattern::Glob(normalized(pattern))));
     }
-    let left = if parser.input.take_adjacent("*") { End::Open } else { End::Closed };
+    let left = if parser.input.consume_adjacent_token("*") { End::Open } else { End::Closed };
     let input = &mut parser.input;
-    let tag = match *input.rest() {
+    let tag = match *input.remaining_input() {
         [quote @ (b'"' | b'\''), ..] => {
             input.at += 1;
             unescape(input.read_until_quote(quote)?)
@@ -216,13 +231,13 @@ fn tag(parser: &mut Parser<'_>, scope: &TextFieldScope) -> Result<Option<Pattern
         _ => {
             let tag = unquoted_tag(input);
             if tag.is_empty() {
-                return Err(input.error());
+                return Err(input.syntax_error());
             }
             tag
         }
     };
-    let right = if input.take_adjacent("*") { End::Open } else { End::Closed };
-    parser.count_term(tag.len())?;
+    let right = if input.consume_adjacent_token("*") { End::Open } else { End::Closed };
+    parser.charge_term_to_limits(tag.len())?;
     if tag.is_empty() {
         check_empty(parser, scope)?;
     }
@@ -271,13 +286,13 @@ fn pattern(parser: &Parser<'_>, left: End, term: Vec<u8>, right: End) -> Result<
 
 /// Parses an optional wildcard pattern, `w'pattern'`, in which `*` and `?` are the only wildcards.
 fn wildcard(parser: &mut Parser<'_>) -> Result<Option<Vec<u8>>> {
-    if parser.is_first_dialect() || !parser.input.take_adjacent("w'") {
+    if parser.is_dialect_1() || !parser.input.consume_adjacent_token("w'") {
         return Ok(None);
     }
     let text = parser.input.read_until_quote(b'\'')?;
-    let text = text.strip_prefix(b"$").map_or(Ok(text), |it| parser.input.parameter_named(it))?;
+    let text = text.strip_prefix(b"$").map_or(Ok(text), |it| parser.input.lookup_parameter(it))?;
     check_limit(text.len(), LONGEST_PATTERN, "bytes in a pattern")?;
-    parser.count_term(text.len())?;
+    parser.charge_term_to_limits(text.len())?;
     let mut glob = Vec::new();
     let mut bytes = text.iter().copied();
     while let Some(byte) = bytes.next() {

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use super::parse::Parser;
-use super::{KnnQuery, Node, Similarity};
-use crate::error::{Result, check_limit, invalid, sanitize_for_error};
+use super::{KnnQuery, Node, SimilarityQuery};
+use crate::error::{Result, check_limit, invalid_request, sanitize_for_error};
 use crate::request::MAX_RESULTS;
 use crate::schema::{FieldKind, FieldNumber};
 use crate::words::{parse, parse_number};
@@ -29,12 +29,13 @@ pub(super) fn parse_knn(parser: &mut Parser<'_>) -> Result<KnnQuery> {
             "as" | "yield_distance_as" => name = value.to_vec(),
             "ef_runtime" => {
                 let effort = parse(value).filter(|it| (1..=MAX_RESULTS).contains(it));
-                to.effort = Some(effort.ok_or_else(|| invalid("Invalid value for EF_RUNTIME"))?);
+                to.effort =
+                    Some(effort.ok_or_else(|| invalid_request("Invalid value for EF_RUNTIME"))?);
             }
             // These execution hints are accepted but ignored. Each shard always returns its k
             // nearest neighbors.
             "hybrid_policy" | "batch_size" | "shard_k_ratio" => {}
-            _ => return Err(invalid(format!("Invalid option of KNN: {option}"))),
+            _ => return Err(invalid_request(format!("Invalid option of KNN: {option}"))),
         }
     }
     check_name(parser, &name)?;
@@ -49,9 +50,9 @@ pub(super) fn parse_vector_range(
 ) -> Result<Node> {
     let radius = parser.input.parse_argument(parse_number)? as f32;
     if radius < 0.0 {
-        return Err(invalid("Error parsing vector similarity query: negative radius"));
+        return Err(invalid_request("Error parsing vector similarity query: negative radius"));
     }
-    let mut to = Similarity { radius, ..similarity(parser, field, offset)? };
+    let mut to = SimilarityQuery { radius, ..similarity(parser, field, offset)? };
     let mut name = None;
     parser.input.expect("]")?;
     for (option, value) in parser.input.parse_attributes()? {
@@ -59,15 +60,15 @@ pub(super) fn parse_vector_range(
             "yield_distance_as" => name = Some(value),
             "epsilon" => {
                 let epsilon = parse(value).filter(|it| (0.0..f32::INFINITY).contains(it));
-                to.epsilon = epsilon.ok_or_else(|| invalid("Invalid value for EPSILON"))?;
+                to.epsilon = epsilon.ok_or_else(|| invalid_request("Invalid value for EPSILON"))?;
             }
-            _ => return Err(invalid(format!("Invalid attribute {option}"))),
+            _ => return Err(invalid_request(format!("Invalid attribute {option}"))),
         }
     }
     let to = Arc::new(to);
     if let Some(name) = name {
         check_name(parser, name)?;
-        parser.count_term(name.len())?;
+        parser.charge_term_to_limits(name.len())?;
         parser.ranges.push((name.to_vec(), Arc::clone(&to)));
     }
     Ok(Node::Similar(to))
@@ -78,25 +79,25 @@ fn similarity(
     parser: &mut Parser<'_>,
     field: Option<FieldNumber>,
     offset: usize,
-) -> Result<Similarity> {
+) -> Result<SimilarityQuery> {
     let found = field.map(|number| (number, parser.schema.fields[number].kind));
     let Some((field, FieldKind::Vector(kind))) = found else {
-        return Err(invalid(format!("Expected a VECTOR field at offset {offset}")));
+        return Err(invalid_request(format!("Expected a VECTOR field at offset {offset}")));
     };
     parser.input.expect("$")?;
     let bytes = parser.input.read_parameter()?;
-    parser.count_term(bytes.len())?;
-    let vector = kind
-        .decode(bytes)
-        .map_err(|why| invalid(format!("Error parsing vector similarity query: query {why}")))?;
+    parser.charge_term_to_limits(bytes.len())?;
+    let vector = kind.decode(bytes).map_err(|why| {
+        invalid_request(format!("Error parsing vector similarity query: query {why}"))
+    })?;
     let effort = kind.effort;
     let epsilon = kind.epsilon;
-    Ok(Similarity { field, vector, radius: f32::INFINITY, effort, epsilon })
+    Ok(SimilarityQuery { field, vector, radius: f32::INFINITY, effort, epsilon })
 }
 
 fn check_name(parser: &Parser<'_>, name: &[u8]) -> Result<()> {
-    match parser.schema.find(name) {
-        Some(_) => Err(invalid(format!(
+    match parser.schema.find_field(name) {
+        Some(_) => Err(invalid_request(format!(
             "Property `{}` already exists in schema",
             sanitize_for_error(name)
         ))),

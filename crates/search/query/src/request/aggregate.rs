@@ -8,18 +8,18 @@ use aryavarth_resp::Args;
 
 use super::common::{
     CommonOptions, check_name, distance_properties, parse_field_aliases, parse_limit,
-    property_not_loaded,
+    property_not_loaded_error,
 };
 use super::defaults::check_result_limit;
 use super::search::parse_sort_direction;
 use super::{
-    CursorOptions, Defaults, MAX_OUTPUTS, PARSING_COST, ParsedSearch, Scorer, SearchKind,
+    CursorOptions, MAX_OUTPUTS, PARSING_COST, ParsedSearch, Scorer, SearchDefaults, SearchKind,
     ValueOrigin,
 };
 use crate::aggregate::{Aggregation, AggregationStep, Expression, Reducer, strip_property_prefix};
 use crate::budget::SearchBudget;
 use crate::document::JsonReplyFormat;
-use crate::error::{Result, check_limit, invalid};
+use crate::error::{Result, check_limit, invalid_request};
 use crate::query::Query;
 use crate::schema::{FieldKind, Schema};
 use crate::words::ArgumentReader;
@@ -35,7 +35,7 @@ impl ParsedSearch {
     pub fn parse_aggregate(
         schema: &Arc<Schema>,
         args: Args<'_>,
-        defaults: Defaults,
+        defaults: SearchDefaults,
         memory: &dyn SearchBudget,
     ) -> Result<ParsedSearch> {
         let mut words = ArgumentReader(args);
@@ -50,7 +50,9 @@ impl ParsedSearch {
             memory.spend(PARSING_COST)?;
             match option.as_str() {
                 "LOAD" if steps.iter().any(|step| matches!(step, AggregationStep::Group(..))) => {
-                    return Err(invalid("LOAD cannot be applied after projectors or reducers"));
+                    return Err(invalid_request(
+                        "LOAD cannot be applied after projectors or reducers",
+                    ));
                 }
                 "LOAD" if words.consume_keyword("*") => shows_all_fields = true,
                 "LOAD" => loaded.extend(parse_field_aliases(&mut words, &option)?),
@@ -68,7 +70,7 @@ impl ParsedSearch {
         let query = Query::parse(text, schema, &common.query, memory)?;
         let mut outputs = distance_properties(&query)?;
         outputs.extend(adds_scores.then(|| (b"__score".to_vec(), ValueOrigin::Score)));
-        let json_form = common.json_form();
+        let json_form = common.json_reply_format();
         for (name, alias) in loaded {
             memory.spend(PARSING_COST)?;
             let known = outputs.iter().find(|(known, _)| known == name).map(|it| it.1.clone());
@@ -83,18 +85,18 @@ impl ParsedSearch {
                 .filter(|_| !shows_all_fields)
                 .or_else(|| origin(schema, name, json_form))
             {
-                Some(origin) if name == b"__key" || schema.find(name).is_some() => {
+                Some(origin) if name == b"__key" || schema.find_field(name).is_some() => {
                     outputs.push((name.to_vec(), origin));
                 }
                 _ if shows_all_fields => {}
-                _ => return Err(property_not_loaded(name)),
+                _ => return Err(property_not_loaded_error(name)),
             }
         }
         Ok(ParsedSearch {
             kind: SearchKind::Aggregate(Aggregation { steps, cursor }),
             timeout: common.timeout,
             dialect: common.query.dialect,
-            expansion: common.expansion(),
+            expansion: common.term_expansion_limits(),
             schema: Arc::clone(schema),
             query,
             scorer: common.scorer,
@@ -109,10 +111,10 @@ impl ParsedSearch {
 fn origin(schema: &Schema, name: &[u8], form: JsonReplyFormat) -> Option<ValueOrigin> {
     let is_numeric = |number: &usize| matches!(schema.fields[*number].kind, FieldKind::Numeric);
     let is_list = form == JsonReplyFormat::All && schema.source == crate::DocumentType::Json;
-    match schema.find(name).filter(|number| is_numeric(number) && !is_list) {
+    match schema.find_field(name).filter(|number| is_numeric(number) && !is_list) {
         _ if name == b"__key" => Some(ValueOrigin::Key),
         Some(number) => Some(ValueOrigin::Column(number)),
-        None => schema.selector(name).map(ValueOrigin::Stored),
+        None => schema.resolve_selector(name).map(ValueOrigin::Stored),
     }
 }
 
@@ -120,7 +122,7 @@ fn origin(schema: &Schema, name: &[u8], form: JsonReplyFormat) -> Option<ValueOr
 /// Unless the request loads the field explicitly, this sort key (usually lowercase) is used as the
 /// field's value.
 fn sort_key(schema: &Schema, name: &[u8]) -> Option<ValueOrigin> {
-    let field = &schema.fields[schema.find(name)?];
+    let field = &schema.fields[schema.find_field(name)?];
     let has_words = field.is_text() || matches!(field.kind, FieldKind::Tag { .. });
     super::search::sort_column(schema, name)
         .filter(|_| has_words && schema.source != crate::DocumentType::Json)
@@ -140,7 +142,7 @@ fn undefined<'s>(
     for step in steps {
         for name in step.input_properties() {
             match known.insert(name) {
-                true if is_grouped => return Err(property_not_loaded(name)),
+                true if is_grouped => return Err(property_not_loaded_error(name)),
                 true => undefined.push(name),
                 false => {}
             }

@@ -2,13 +2,13 @@
 
 use std::ops::Range;
 
-use super::{Defaults, MAX_OUTPUTS, Scorer, TermExpansionLimits, ValueOrigin};
+use super::{MAX_OUTPUTS, Scorer, SearchDefaults, TermExpansionLimits, ValueOrigin};
 use crate::document::JsonReplyFormat;
-use crate::error::{Result, SearchError, check_limit, invalid, sanitize_for_error};
+use crate::error::{Result, SearchError, check_limit, invalid_request, sanitize_for_error};
 use crate::query::{Query, QueryOptions};
 use crate::schema::Schema;
 use crate::text::Language;
-use crate::words::{ArgumentReader, bad_arguments};
+use crate::words::{ArgumentReader, bad_arguments_error};
 
 /// Maximum length of a result field's name, in bytes. It is limited because every row stores a
 /// copy, and a parsed JSON path is far larger than its text.
@@ -22,7 +22,7 @@ pub(super) struct CommonOptions<'a> {
 }
 
 impl<'a> CommonOptions<'a> {
-    pub fn new(schema: &Schema, defaults: Defaults, scorer: Scorer) -> CommonOptions<'a> {
+    pub fn new(schema: &Schema, defaults: SearchDefaults, scorer: Scorer) -> CommonOptions<'a> {
         let dialect = defaults.dialect;
         let language = schema.language;
         let TermExpansionLimits { min_prefix, max_terms } = defaults.expansion;
@@ -46,16 +46,19 @@ impl<'a> CommonOptions<'a> {
             "INFIELDS" => {
                 let names = words.next_counted_list(option)?.0;
                 check_limit(names.len(), MAX_OUTPUTS, "fields")?;
-                query.fields = Some(names.iter().filter_map(|name| schema.find(name)).collect());
+                query.fields =
+                    Some(names.iter().filter_map(|name| schema.find_field(name)).collect());
             }
             "PARAMS" => {
                 let pairs = words.next_counted_list(option)?.0;
                 if pairs.len() % 2 == 1 {
-                    return Err(invalid("Parameters must be specified in PARAM VALUE pairs"));
+                    return Err(invalid_request(
+                        "Parameters must be specified in PARAM VALUE pairs",
+                    ));
                 }
                 for (name, value) in pairs.pairs() {
                     if query.parameters.insert(name, value).is_some() {
-                        return Err(invalid(format!(
+                        return Err(invalid_request(format!(
                             "Duplicate parameter `{}`",
                             sanitize_for_error(name)
                         )));
@@ -65,7 +68,7 @@ impl<'a> CommonOptions<'a> {
             "DIALECT" => {
                 query.dialect = words.next_number(option)?;
                 if !(1..=4).contains(&query.dialect) {
-                    return Err(bad_arguments(option, "Expected a number from 1 to 4"));
+                    return Err(bad_arguments_error(option, "Expected a number from 1 to 4"));
                 }
             }
             "SCORER" => self.scorer = Scorer::parse(words.next_value(option)?)?,
@@ -81,16 +84,16 @@ impl<'a> CommonOptions<'a> {
             "HIGHLIGHT" | "SUMMARIZE" | "EXPLAINSCORE" | "EXPANDER" | "PAYLOAD" => {
                 return Err(SearchError::Unsupported(option.to_owned()));
             }
-            _ => return Err(invalid(format!("Unknown argument `{option}`"))),
+            _ => return Err(invalid_request(format!("Unknown argument `{option}`"))),
         }
         Ok(())
     }
 
-    pub fn expansion(&self) -> TermExpansionLimits {
+    pub fn term_expansion_limits(&self) -> TermExpansionLimits {
         TermExpansionLimits { min_prefix: self.query.min_prefix, max_terms: self.max_terms }
     }
 
-    pub fn json_form(&self) -> JsonReplyFormat {
+    pub fn json_reply_format(&self) -> JsonReplyFormat {
         if self.query.dialect >= 3 { JsonReplyFormat::All } else { JsonReplyFormat::First }
     }
 }
@@ -100,7 +103,7 @@ pub(super) fn parse_limit(words: &mut ArgumentReader<'_>) -> Result<Range<usize>
     let offset: usize = words.next_number("LIMIT")?;
     let count: usize = words.next_number("LIMIT")?;
     if count == 0 && offset > 0 {
-        return Err(invalid("The `offset` of the LIMIT must be 0 when `num` is 0"));
+        return Err(invalid_request("The `offset` of the LIMIT must be 0 when `num` is 0"));
     }
     Ok(offset..offset.saturating_add(count))
 }
@@ -134,6 +137,6 @@ pub(super) fn distance_properties(query: &Query) -> Result<Vec<(Vec<u8>, ValueOr
     nearest.chain(ranges).map(|(name, origin)| Ok((check_name(name)?.to_vec(), origin))).collect()
 }
 
-pub(super) fn property_not_loaded(name: &[u8]) -> SearchError {
-    invalid(format!("Property `{}` not loaded nor in schema", sanitize_for_error(name)))
+pub(super) fn property_not_loaded_error(name: &[u8]) -> SearchError {
+    invalid_request(format!("Property `{}` not loaded nor in schema", sanitize_for_error(name)))
 }

@@ -2,11 +2,11 @@
 
 use std::ops::Range;
 
-use crate::error::{Result, invalid};
+use crate::error::{Result, invalid_request};
 
 /// Server-wide defaults and limits for search requests. A maximum of `usize::MAX` means no limit.
 #[derive(Clone, Copy, Debug)]
-pub struct Defaults {
+pub struct SearchDefaults {
     pub dialect: u32,
     /// The default request timeout in milliseconds, or 0 for no limit.
     pub timeout: u64,
@@ -28,8 +28,8 @@ pub struct TermExpansionLimits {
     pub max_terms: usize,
 }
 
-impl Defaults {
-    pub const UNLIMITED: Defaults = Defaults {
+impl SearchDefaults {
+    pub const UNLIMITED: SearchDefaults = SearchDefaults {
         dialect: 2,
         timeout: 0,
         expansion: TermExpansionLimits { min_prefix: 0, max_terms: usize::MAX },
@@ -41,7 +41,7 @@ impl Defaults {
 
 pub(super) fn check_result_limit(window: &Range<usize>, most: usize) -> Result<()> {
     match [("LIMIT", window.len()), ("OFFSET", window.start)].iter().find(|it| it.1 > most) {
-        Some((name, _)) => Err(invalid(format!("{name} exceeds maximum of {most}"))),
+        Some((name, _)) => Err(invalid_request(format!("{name} exceeds maximum of {most}"))),
         None => Ok(()),
     }
 }

@@ -10,14 +10,14 @@ use std::cmp::Ordering;
 use std::ops::Range;
 use std::sync::Arc;
 
-pub use self::defaults::{Defaults, TermExpansionLimits};
+pub use self::defaults::{SearchDefaults, TermExpansionLimits};
 pub use self::scorer::Scorer;
 use crate::aggregate::{Aggregation, Pipeline};
-use crate::budget::{Host, comparison_weight, sort};
+use crate::budget::{SearchHost, comparison_weight, sort_within_budget};
 use crate::document::JsonReplyFormat;
 use crate::error::Result;
-use crate::query::{Query, Similarity};
-use crate::row::{Direction, Rank, Row, SearchResults};
+use crate::query::{Query, SimilarityQuery};
+use crate::row::{Direction, RankingKey, Row, SearchResults};
 use crate::schema::{FieldNumber, Schema, Selector};
 
 /// Maximum number of neighbors that a `KNN` query may request.
@@ -59,7 +59,7 @@ pub enum SlotCoverage<'a> {
     /// The request covers all documents, so its results are final.
     Whole,
     /// The request covers only documents whose hash slot satisfies the predicate, so its results
-    /// must be [merged](ParsedSearch::merge).
+    /// must be [merged](ParsedSearch::merge_results).
     Slots(&'a dyn Fn(u16) -> bool),
 }
 
@@ -91,7 +91,7 @@ pub enum ValueOrigin {
     /// The document's distance from the `KNN` query vector.
     Nearest,
     /// The document's distance from the query vector of a `VECTOR_RANGE` condition.
-    Range(Arc<Similarity>),
+    Range(Arc<SimilarityQuery>),
     /// A numeric value or sort key that is stored in the index.
     Column(FieldNumber),
     Stored(Arc<Selector>),
@@ -100,7 +100,7 @@ pub enum ValueOrigin {
 impl ValueOrigin {
     /// Returns the hash field or JSON path that must be read from the store to produce this value,
     /// if any.
-    pub fn field<'a>(&'a self, schema: &'a Schema) -> Option<&'a [u8]> {
+    pub fn source_field<'a>(&'a self, schema: &'a Schema) -> Option<&'a [u8]> {
         match self {
             ValueOrigin::Range(to) => Some(&schema.fields[to.field].selector.text),
             ValueOrigin::Stored(selector) => Some(&selector.text),
@@ -114,7 +114,7 @@ impl ValueOrigin {
 
 impl ResultOptions {
     /// Compares two results by the `SORTBY` key if there is one, and otherwise by descending score.
-    pub fn compare(&self, one: &Rank, other: &Rank) -> Ordering {
+    pub fn compare(&self, one: &RankingKey, other: &RankingKey) -> Ordering {
         match &self.sort {
             Some((_, direction)) => direction
                 .compare(&one.sort_key, &other.sort_key)
@@ -124,7 +124,7 @@ impl ResultOptions {
     }
 }
 
-fn by_distance(one: &Rank, other: &Rank) -> Ordering {
+fn by_distance(one: &RankingKey, other: &RankingKey) -> Ordering {
     one.distance.total_cmp(&other.distance).then(one.order.cmp(&other.order))
 }
 
@@ -145,11 +145,11 @@ impl ParsedSearch {
     }
 
     /// Returns the hash fields that must be read to build a result row.
-    pub fn needed_fields(&self) -> Vec<&[u8]> {
+    pub fn required_fields(&self) -> Vec<&[u8]> {
         let is_shown =
             matches!(self.kind, SearchKind::Search(ResultOptions { shows_payloads: true, .. }));
         let payload = self.schema.payload_field.iter().filter(|_| is_shown).map(|it| &*it.text);
-        let named = self.outputs.iter().filter_map(|(_, it)| it.field(&self.schema));
+        let named = self.outputs.iter().filter_map(|(_, it)| it.source_field(&self.schema));
         let mut names: Vec<_> = named.chain(payload).collect();
         names.sort_unstable();
         names.dedup();
@@ -161,10 +161,14 @@ impl ParsedSearch {
     ///
     /// # Errors
     /// Fails if `host` aborts the work, or if an aggregation expression cannot be evaluated.
-    pub fn merge(&self, parts: Vec<SearchResults>, host: &dyn Host) -> Result<SearchResults> {
+    pub fn merge_results(
+        &self,
+        parts: Vec<SearchResults>,
+        host: &dyn SearchHost,
+    ) -> Result<SearchResults> {
         let mut total = parts.iter().fold(0, |sum: u64, part| sum.saturating_add(part.total));
         let mut rows: Vec<Row> = parts.into_iter().flat_map(|part| part.rows).collect();
-        sort(&mut rows, 1, host, &|one, other| by_distance(&one.rank, &other.rank))?;
+        sort_within_budget(&mut rows, 1, host, &|one, other| by_distance(&one.rank, &other.rank))?;
         if let Some(nearest) = &self.query.nearest {
             rows.truncate(nearest.count);
             total = rows.len() as u64;
@@ -173,7 +177,7 @@ impl ParsedSearch {
             SearchKind::Search(listing) => {
                 let weight =
                     comparison_weight(rows.iter().map(|row| row.rank.sort_key.memory_usage()));
-                sort(&mut rows, weight, host, &|one, other| {
+                sort_within_budget(&mut rows, weight, host, &|one, other| {
                     listing.compare(&one.rank, &other.rank)
                 })?;
                 rows.truncate(listing.window.end);

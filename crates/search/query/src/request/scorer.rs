@@ -1,6 +1,6 @@
 //! The relevance scoring functions that the `SCORER` option can select.
 
-use crate::error::{Result, SearchError, invalid, sanitize_for_error};
+use crate::error::{Result, SearchError, invalid_request, sanitize_for_error};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scorer {
@@ -30,7 +30,9 @@ impl Scorer {
             b"DOCSCORE" => Scorer::DocumentScore,
             b"HAMMING" => Scorer::Hamming,
             b"BM25STD.NORM" => return Err(SearchError::unsupported(name)),
-            _ => return Err(invalid(format!("No such scorer {}", sanitize_for_error(name)))),
+            _ => {
+                return Err(invalid_request(format!("No such scorer {}", sanitize_for_error(name))));
+            }
         })
     }
 }

@@ -5,19 +5,19 @@ use std::sync::Arc;
 use aryavarth_resp::Args;
 
 use super::common::{
-    CommonOptions, distance_properties, parse_field_aliases, parse_limit, property_not_loaded,
+    CommonOptions, distance_properties, parse_field_aliases, parse_limit, property_not_loaded_error,
 };
 use super::defaults::check_result_limit;
 use super::{
-    Defaults, MAX_OUTPUTS, PARSING_COST, ParsedSearch, ResultOptions, Scorer, SearchKind,
+    MAX_OUTPUTS, PARSING_COST, ParsedSearch, ResultOptions, Scorer, SearchDefaults, SearchKind,
     ValueOrigin,
 };
 use crate::budget::SearchBudget;
 use crate::error::{Result, check_limit};
-use crate::query::{self, Node, Proximity, Query};
+use crate::query::{self, Node, ProximityConstraint, Query};
 use crate::row::Direction;
 use crate::schema::{FieldKind, Flag, Schema};
-use crate::words::{ArgumentReader, bad_arguments, parse_number};
+use crate::words::{ArgumentReader, bad_arguments_error, parse_number};
 
 impl ParsedSearch {
     /// Parses the arguments of `FT.SEARCH`, starting with the query.
@@ -27,7 +27,7 @@ impl ParsedSearch {
     pub fn parse_search(
         schema: &Arc<Schema>,
         args: Args<'_>,
-        defaults: Defaults,
+        defaults: SearchDefaults,
         memory: &dyn SearchBudget,
     ) -> Result<ParsedSearch> {
         let mut words = ArgumentReader(args);
@@ -71,19 +71,21 @@ impl ParsedSearch {
         let mut query = Query::parse(text, schema, &common.query, memory)?;
         if !filters.is_empty() {
             filters.push(query.filter);
-            query.filter = Node::And(filters, Proximity::ANY);
+            query.filter = Node::And(filters, ProximityConstraint::ANY);
         }
         let distances = distance_properties(&query)?;
         let origin = |name: &[u8]| match distances.iter().find(|(known, _)| known == name) {
             Some((_, origin)) => Some(origin.clone()),
             None if name == b"__key" => Some(ValueOrigin::Key),
-            None => schema.selector(name).map(ValueOrigin::Stored),
+            None => schema.resolve_selector(name).map(ValueOrigin::Stored),
         };
         let sort = sort.map(|(name, it)| (name.strip_prefix(b"@").unwrap_or(name), it));
         if let Some((name, direction)) = sort {
-            let is_known = schema.find(name).is_some() || distances.iter().any(|it| it.0 == name);
+            let is_known =
+                schema.find_field(name).is_some() || distances.iter().any(|it| it.0 == name);
             let origin = sort_column(schema, name).or_else(|| origin(name).filter(|_| is_known));
-            listing.sort = Some((origin.ok_or_else(|| property_not_loaded(name))?, direction));
+            listing.sort =
+                Some((origin.ok_or_else(|| property_not_loaded_error(name))?, direction));
         }
         listing.shows_content &= returned.as_ref().is_none_or(|names| !names.is_empty());
         let names = match &returned {
@@ -105,11 +107,11 @@ impl ParsedSearch {
             kind: SearchKind::Search(listing),
             timeout: common.timeout,
             dialect: common.query.dialect,
-            expansion: common.expansion(),
+            expansion: common.term_expansion_limits(),
             schema: Arc::clone(schema),
             query,
             scorer: common.scorer,
-            json_form: common.json_form(),
+            json_form: common.json_reply_format(),
             keys,
             outputs,
         })
@@ -127,17 +129,17 @@ pub(super) fn parse_sort_direction(words: &mut ArgumentReader<'_>) -> Direction 
 
 /// Returns the index column of the named field, if the index stores its sort values.
 pub(super) fn sort_column(schema: &Schema, name: &[u8]) -> Option<ValueOrigin> {
-    let number = schema.find(name)?;
+    let number = schema.find_field(name)?;
     let field = &schema.fields[number];
     (field.has_flag(Flag::Sortable) || matches!(field.kind, FieldKind::Numeric))
         .then_some(ValueOrigin::Column(number))
 }
 
 fn numeric_filter(words: &mut ArgumentReader<'_>, schema: &Schema) -> Result<Node> {
-    let field = schema.find(words.next_value("FILTER")?);
+    let field = schema.find_field(words.next_value("FILTER")?);
     let mut bound = || {
         query::parse_bound(words.next_value("FILTER")?)
-            .ok_or_else(|| bad_arguments("FILTER", "Bad range"))
+            .ok_or_else(|| bad_arguments_error("FILTER", "Bad range"))
     };
     let range = (bound()?, bound()?);
     Ok(field.map_or(Node::NOTHING, |field| Node::Range(field, range)))
@@ -145,9 +147,10 @@ fn numeric_filter(words: &mut ArgumentReader<'_>, schema: &Schema) -> Result<Nod
 
 fn geo_filter(words: &mut ArgumentReader<'_>, schema: &Schema) -> Result<Node> {
     const OPTION: &str = "GEOFILTER";
-    let field = schema.find(words.next_value(OPTION)?);
+    let field = schema.find_field(words.next_value(OPTION)?);
     let mut number = || {
-        parse_number(words.next_value(OPTION)?).ok_or_else(|| bad_arguments(OPTION, "Bad number"))
+        parse_number(words.next_value(OPTION)?)
+            .ok_or_else(|| bad_arguments_error(OPTION, "Bad number"))
     };
     let numbers = [number()?, number()?, number()?];
     query::parse_geo_radius(field, numbers, words.next_value(OPTION)?)

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use super::Flag::*;
 use super::{DocumentType, Field, FieldKind, Flag, Selector, VectorField};
-use crate::error::{Result, SearchError, check_limit, invalid, sanitize_for_error};
-use crate::words::{ArgumentReader, bad_arguments};
+use crate::error::{Result, SearchError, check_limit, invalid_request, sanitize_for_error};
+use crate::words::{ArgumentReader, bad_arguments_error};
 
 const MAX_FIELDS: usize = 1024;
 /// Arguments that terminate a field's options. They cannot be mistaken for a field definition,
@@ -14,14 +14,17 @@ const SEPARATOR: [&str; 2] = ["SCHEMA", "ADD"];
 
 /// Returns the arguments to insert before a field added by `FT.ALTER`. Because Redis rejects this
 /// separator, it is used only if the field's name could be mistaken for an option.
-pub fn separator_before(identifier: &[u8]) -> &'static [&'static str] {
+pub fn field_separator_arguments(identifier: &[u8]) -> &'static [&'static str] {
     let flags = [FieldKind::Text { weight: 1.0 }, FieldKind::Tag { separator: None }].map(flags_of);
     let flags = flags.into_iter().flatten().map(|flag| flag.name());
     let mut options = flags.chain(["PHONETIC", "WEIGHT", "SEPARATOR"]);
     if options.any(|it| it.as_bytes().eq_ignore_ascii_case(identifier)) { &SEPARATOR } else { &[] }
 }
 
-pub(super) fn parse_all(source: DocumentType, mut words: ArgumentReader<'_>) -> Result<Vec<Field>> {
+pub(super) fn parse_fields(
+    source: DocumentType,
+    mut words: ArgumentReader<'_>,
+) -> Result<Vec<Field>> {
     let mut fields: Vec<Field> = Vec::new();
     while let Some(identifier) = words.next() {
         let field = parse(source, identifier, &mut words)?;
@@ -37,7 +40,11 @@ pub(super) fn parse_all(source: DocumentType, mut words: ArgumentReader<'_>) -> 
             words.0 = words.0.starting_at(SEPARATOR.len());
         }
     }
-    if fields.is_empty() { Err(invalid("Fields arguments are missing")) } else { Ok(fields) }
+    if fields.is_empty() {
+        Err(invalid_request("Fields arguments are missing"))
+    } else {
+        Ok(fields)
+    }
 }
 
 fn parse(source: DocumentType, identifier: &[u8], words: &mut ArgumentReader<'_>) -> Result<Field> {
@@ -50,7 +57,7 @@ fn parse(source: DocumentType, identifier: &[u8], words: &mut ArgumentReader<'_>
         Some("VECTOR") => FieldKind::Vector(VectorField::parse(words)?),
         Some("GEOSHAPE") => return Err(SearchError::unsupported(b"GEOSHAPE")),
         _ => {
-            return Err(invalid(format!(
+            return Err(invalid_request(format!(
                 "Invalid field type for field `{}`",
                 sanitize_for_error(name)
             )));
@@ -107,14 +114,14 @@ fn parse_option(kind: &mut FieldKind, words: &mut ArgumentReader<'_>) -> Result<
         FieldKind::Text { weight } if words.consume_keyword("WEIGHT") => {
             *weight = words.next_number("WEIGHT")?;
             if !(0.0..=1e9).contains(weight) {
-                return Err(bad_arguments("WEIGHT", "Expected a number from 0 to 1e9"));
+                return Err(bad_arguments_error("WEIGHT", "Expected a number from 0 to 1e9"));
             }
         }
         FieldKind::Tag { separator } if words.consume_keyword("SEPARATOR") => {
             *separator = match words.next_value("SEPARATOR")? {
                 [] | [0] => None,
                 [byte] => Some(*byte),
-                _ => return Err(invalid("Tag separator must be a single character")),
+                _ => return Err(invalid_request("Tag separator must be a single character")),
             };
         }
         _ => return Ok(false),

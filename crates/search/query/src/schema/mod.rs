@@ -9,10 +9,10 @@ use std::sync::Arc;
 
 use aryavarth_jsonpath::Path;
 
-pub use self::fields::separator_before;
+pub use self::fields::field_separator_arguments;
 pub use self::vector::VectorField;
 use crate::aggregate::Expression;
-use crate::error::{Result, invalid};
+use crate::error::{Result, invalid_request};
 use crate::text::Language;
 
 /// The type of the keys that an index covers.
@@ -132,11 +132,11 @@ impl Field {
         matches!(self.kind, FieldKind::Text { .. })
     }
 
-    pub fn has_stems(&self) -> bool {
+    pub fn uses_stemming(&self) -> bool {
         self.is_text() && !self.has_flag(Flag::NoStem)
     }
 
-    pub fn is_sorted_by_text(&self) -> bool {
+    pub fn has_text_sort_key(&self) -> bool {
         self.has_flag(Flag::Sortable) && !matches!(self.kind, FieldKind::Numeric)
     }
 }
@@ -144,8 +144,9 @@ impl Field {
 impl Selector {
     pub fn new(source: DocumentType, text: &[u8]) -> Result<Selector> {
         let path = (source == DocumentType::Json).then(|| {
-            let text = str::from_utf8(text).map_err(|_| invalid("Invalid JSONPath: not UTF-8"))?;
-            Path::parse(text).map_err(|error| invalid(format!("Invalid JSONPath: {error}")))
+            let text =
+                str::from_utf8(text).map_err(|_| invalid_request("Invalid JSONPath: not UTF-8"))?;
+            Path::parse(text).map_err(|error| invalid_request(format!("Invalid JSONPath: {error}")))
         });
         Ok(Selector { text: text.to_vec(), path: path.transpose()?, is_sortable: false })
     }
@@ -157,24 +158,24 @@ impl Schema {
     }
 
     /// Returns the hash fields that must be read to index a key.
-    pub fn needed_fields(&self) -> Vec<&[u8]> {
+    pub fn required_fields(&self) -> Vec<&[u8]> {
         let special = [&self.language_field, &self.score_field].into_iter().flatten();
         let selectors = self.fields.iter().map(|field| &*field.selector).chain(special);
         let mut names: Vec<&[u8]> = selectors.map(|selector| &*selector.text).collect();
-        names.extend(self.filter.iter().flat_map(|(_, filter)| filter.properties()));
+        names.extend(self.filter.iter().flat_map(|(_, filter)| filter.referenced_properties()));
         names.sort_unstable();
         names.dedup();
         names
     }
 
-    pub fn find(&self, name: &[u8]) -> Option<FieldNumber> {
+    pub fn find_field(&self, name: &[u8]) -> Option<FieldNumber> {
         self.fields.iter().position(|field| field.name == name)
     }
 
     /// Resolves `name` as a schema field, or else as a raw hash field or JSON path. Returns `None`
     /// if it is not a valid path.
-    pub(crate) fn selector(&self, name: &[u8]) -> Option<Arc<Selector>> {
-        match self.find(name) {
+    pub(crate) fn resolve_selector(&self, name: &[u8]) -> Option<Arc<Selector>> {
+        match self.find_field(name) {
             Some(number) => Some(Arc::clone(&self.fields[number].selector)),
             None => Selector::new(self.source, name).ok().map(Arc::new),
         }

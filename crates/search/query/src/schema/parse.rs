@@ -4,9 +4,9 @@ use aryavarth_resp::Args;
 
 use super::{DocumentType, Schema, Selector, fields};
 use crate::aggregate::Expression;
-use crate::error::{Result, SearchError, check_limit, invalid};
+use crate::error::{Result, SearchError, check_limit, invalid_request};
 use crate::text::{Language, STOP_WORDS, lower_case};
-use crate::words::{ArgumentReader, bad_arguments};
+use crate::words::{ArgumentReader, bad_arguments_error};
 
 /// Maximum number of key prefixes per index. Every written key is compared against all of them.
 const MAX_PREFIXES: usize = 128;
@@ -37,7 +37,7 @@ impl Schema {
         let mut score_field = None;
         let mut payload_field = None;
         loop {
-            let option = words.next_keyword().ok_or_else(|| invalid("No schema found"))?;
+            let option = words.next_keyword().ok_or_else(|| invalid_request("No schema found"))?;
             match option.as_str() {
                 "SCHEMA" => break,
                 "LANGUAGE_FIELD" => language_field = Some(words.next_value(&option)?),
@@ -54,7 +54,7 @@ impl Schema {
         if schema.prefixes.is_empty() {
             schema.prefixes.push(Vec::new());
         }
-        schema.fields = fields::parse_all(source, words)?;
+        schema.fields = fields::parse_fields(source, words)?;
         Ok(schema)
     }
 
@@ -64,7 +64,7 @@ impl Schema {
                 self.source = match words.next_keyword().as_deref() {
                     Some("HASH") => DocumentType::Hash,
                     Some("JSON") => DocumentType::Json,
-                    _ => return Err(invalid("Invalid rule type: ON takes HASH or JSON")),
+                    _ => return Err(invalid_request("Invalid rule type: ON takes HASH or JSON")),
                 };
             }
             "PREFIX" => {
@@ -79,7 +79,7 @@ impl Schema {
             "SCORE" => {
                 self.score = words.next_number(&option)?;
                 if !(0.0..=1.0).contains(&self.score) {
-                    return Err(bad_arguments(&option, "Expected a number from 0 to 1"));
+                    return Err(bad_arguments_error(&option, "Expected a number from 0 to 1"));
                 }
             }
             "STOPWORDS" => {
@@ -95,7 +95,7 @@ impl Schema {
             "SKIPINITIALSCAN" | "TEMPORARY" | "INDEXALL" => {
                 return Err(SearchError::Unsupported(option));
             }
-            _ => return Err(invalid(format!("Unknown argument `{option}`"))),
+            _ => return Err(invalid_request(format!("Unknown argument `{option}`"))),
         }
         Ok(())
     }

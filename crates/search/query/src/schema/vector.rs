@@ -3,8 +3,8 @@
 use aryavarth_vectors::{GraphOptions, Metric, VectorIndexConfig};
 use half::{bf16, f16};
 
-use crate::error::{Result, SearchError, check_limit, invalid};
-use crate::words::{ArgumentReader, bad_arguments};
+use crate::error::{Result, SearchError, check_limit, invalid_request};
+use crate::words::{ArgumentReader, bad_arguments_error};
 
 const MAX_DIMENSIONS: usize = 32_768;
 const METRICS: [(&str, Metric); 3] =
@@ -13,7 +13,7 @@ const METRICS: [(&str, Metric); 3] =
 #[derive(Clone, Copy, Debug)]
 pub struct VectorField {
     pub shape: VectorIndexConfig,
-    pub number_type: NumberType,
+    pub number_type: VectorElementType,
     /// The `EF_RUNTIME` option: the number of candidates that an HNSW search keeps.
     pub effort: Option<usize>,
     pub epsilon: f32,
@@ -22,31 +22,35 @@ pub struct VectorField {
 /// The little-endian encoding of vector components in a hash field or query parameter. Distances
 /// are always computed with 32-bit floats.
 #[derive(Clone, Copy, Debug)]
-pub struct NumberType {
+pub struct VectorElementType {
     pub name: &'static str,
     pub bytes: usize,
     decode: fn(&[u8]) -> Vec<f32>,
 }
 
-const NUMBER_TYPES: [NumberType; 6] = [
-    NumberType { name: "FLOAT32", bytes: 4, decode: |it| each(it, f32::from_le_bytes) },
-    NumberType {
+const NUMBER_TYPES: [VectorElementType; 6] = [
+    VectorElementType { name: "FLOAT32", bytes: 4, decode: |it| each(it, f32::from_le_bytes) },
+    VectorElementType {
         name: "FLOAT64",
         bytes: 8,
         decode: |it| each(it, |bytes| f64::from_le_bytes(bytes) as f32),
     },
-    NumberType {
+    VectorElementType {
         name: "FLOAT16",
         bytes: 2,
         decode: |it| each(it, |bytes| f16::from_le_bytes(bytes).into()),
     },
-    NumberType {
+    VectorElementType {
         name: "BFLOAT16",
         bytes: 2,
         decode: |it| each(it, |bytes| bf16::from_le_bytes(bytes).into()),
     },
-    NumberType { name: "INT8", bytes: 1, decode: |it| each(it, |[byte]| (byte as i8).into()) },
-    NumberType { name: "UINT8", bytes: 1, decode: |it| each(it, |[byte]| byte.into()) },
+    VectorElementType {
+        name: "INT8",
+        bytes: 1,
+        decode: |it| each(it, |[byte]| (byte as i8).into()),
+    },
+    VectorElementType { name: "UINT8", bytes: 1, decode: |it| each(it, |[byte]| byte.into()) },
 ];
 
 fn each<const N: usize>(bytes: &[u8], decode: impl Fn([u8; N]) -> f32) -> Vec<f32> {
@@ -60,7 +64,9 @@ impl VectorField {
             Some("FLAT") => None,
             Some("HNSW") => Some(GraphOptions { m: 16, ef_construction: 200 }),
             Some(name @ "SVS-VAMANA") => return Err(SearchError::Unsupported(name.to_owned())),
-            _ => return Err(bad_arguments("vector similarity algorithm", "Unknown argument")),
+            _ => {
+                return Err(bad_arguments_error("vector similarity algorithm", "Unknown argument"));
+            }
         };
         let mut options = words.next_counted_list("vector similarity number of parameters")?;
         let mut number_type = None;
@@ -69,7 +75,7 @@ impl VectorField {
         let mut effort = None;
         let mut epsilon = 0.01;
         while let Some(option) = options.next_keyword() {
-            let unknown = || bad_arguments(&option, "Unknown argument");
+            let unknown = || bad_arguments_error(&option, "Unknown argument");
             match (option.as_str(), &mut graph) {
                 ("TYPE", _) => {
                     let found =
@@ -94,11 +100,12 @@ impl VectorField {
                 _ => return Err(unknown()),
             }
         }
-        let missing = |name| invalid(format!("Missing mandatory parameter of a vector: {name}"));
+        let missing =
+            |name| invalid_request(format!("Missing mandatory parameter of a vector: {name}"));
         let dimensions = dimensions.ok_or_else(|| missing("DIM"))?;
         check_limit(dimensions, MAX_DIMENSIONS, "dimensions")?;
         if !(0.0..f32::INFINITY).contains(&epsilon) {
-            return Err(bad_arguments("EPSILON", "Expected a number from 0 on"));
+            return Err(bad_arguments_error("EPSILON", "Expected a number from 0 on"));
         }
         let metric = metric.ok_or_else(|| missing("DISTANCE_METRIC"))?;
         let number_type = number_type.ok_or_else(|| missing("TYPE"))?;
@@ -124,10 +131,10 @@ impl VectorField {
                 "vector blob size ({length}) does not match index's expected size ({expected})."
             ));
         }
-        self.check((self.number_type.decode)(bytes))
+        self.validate_vector((self.number_type.decode)(bytes))
     }
 
-    pub fn check(&self, vector: Vec<f32>) -> std::result::Result<Vec<f32>, String> {
+    pub fn validate_vector(&self, vector: Vec<f32>) -> std::result::Result<Vec<f32>, String> {
         let length = vector.len();
         let expected = self.shape.dimensions;
         if length != expected {

@@ -5,21 +5,22 @@ use crate::error::Result;
 use crate::terms::{TermNamespace, decode_integer_term};
 
 impl Index {
-    pub fn may_have_expired(&self, now: u64) -> bool {
+    pub fn may_have_expired_keys(&self, now: u64) -> bool {
         self.first_deadline <= now
     }
 
     /// Returns up to `most` keys whose expiry time is at or before `now`. A key keeps being
     /// returned until it is reindexed.
     pub fn expired_keys(&mut self, now: u64, most: usize) -> Result<Vec<Vec<u8>>> {
-        if !self.may_have_expired(now) {
+        if !self.may_have_expired_keys(now) {
             return Ok(Vec::new());
         }
         let mut expired = Vec::new();
         let mut first = u64::MAX;
-        for layer in self.layers.oldest_first() {
-            let mut terms = layer
-                .terms_from(&TermNamespace::DEADLINES.term(&self.first_deadline.to_be_bytes()))?;
+        for layer in self.layers.iter_oldest_first() {
+            let mut terms = layer.terms_from(
+                &TermNamespace::DEADLINES.encode_term(&self.first_deadline.to_be_bytes()),
+            )?;
             while let Some((term, postings)) = terms.next_with_prefix(&TermNamespace::DEADLINES.0) {
                 let deadline = decode_integer_term(term);
                 if deadline > now || expired.len() >= most {
@@ -35,6 +36,6 @@ impl Index {
             }
         }
         self.first_deadline = first;
-        expired.into_iter().map(|document| Ok(self.key(document)?.to_vec())).collect()
+        expired.into_iter().map(|document| Ok(self.document_key(document)?.to_vec())).collect()
     }
 }

@@ -12,19 +12,22 @@ use super::Index;
 pub type SavedGraphs = BTreeMap<Vec<u8>, Vec<u8>>;
 
 impl Index {
-    pub fn end_loading(&mut self) {
-        self.vectors.values_mut().for_each(VectorIndex::end_loading);
+    pub fn finish_loading(&mut self) {
+        self.vectors.values_mut().for_each(VectorIndex::finish_loading);
     }
 
     /// Returns whether any graph still has vectors to insert or remove. Until that is done,
     /// searches are slower but still complete.
-    pub fn has_work(&self) -> bool {
-        self.vectors.values().any(VectorIndex::has_work)
+    pub fn needs_graph_maintenance(&self) -> bool {
+        self.vectors.values().any(VectorIndex::needs_maintenance)
     }
 
     /// Performs about a millisecond of pending maintenance on one vector graph.
     pub fn maintain_graphs(&mut self) {
-        self.vectors.values_mut().find(|it| it.has_work()).map(VectorIndex::run_maintenance_step);
+        self.vectors
+            .values_mut()
+            .find(|it| it.needs_maintenance())
+            .map(VectorIndex::run_maintenance_step);
     }
 
     /// Performs about a millisecond of maintenance on a graph in which deleted vectors use a lot of
@@ -32,27 +35,27 @@ impl Index {
     pub fn reclaim_vector_memory(&mut self) -> bool {
         self.vectors
             .values_mut()
-            .find(|it| it.needs_reclaim())
+            .find(|it| it.should_reclaim_memory())
             .map(VectorIndex::run_maintenance_step)
             .is_some()
     }
 
     /// Returns a counter that increases whenever a vector graph changes.
-    pub fn graph_changes(&self) -> u64 {
+    pub fn graph_change_count(&self) -> u64 {
         self.vectors.values().map(VectorIndex::change_count).sum()
     }
 
     pub fn save_graphs(&self) -> SavedGraphs {
-        let graphs = self.vectors().map(|(field, vectors)| (field.to_vec(), vectors.save()));
+        let graphs = self.vector_indexes().map(|(field, vectors)| (field.to_vec(), vectors.save()));
         graphs.filter(|(_, edges)| !edges.is_empty()).collect()
     }
 
     /// Iterates over the vector indexes, each with the name of its field.
-    pub fn vectors(&self) -> impl Iterator<Item = (&[u8], &VectorIndex)> {
+    pub fn vector_indexes(&self) -> impl Iterator<Item = (&[u8], &VectorIndex)> {
         self.vectors.iter().map(|(field, vectors)| (&*self.schema.fields[*field].name, vectors))
     }
 
-    pub(crate) fn vectors_of(&self, field: FieldNumber) -> Option<&VectorIndex> {
+    pub(crate) fn vector_index_for_field(&self, field: FieldNumber) -> Option<&VectorIndex> {
         self.vectors.get(&field)
     }
 }

@@ -6,13 +6,13 @@ use aryavarth_postings::Buffer;
 use aryavarth_query::document::{Document, FieldValues};
 use aryavarth_query::schema::{Field, FieldKind, FieldNumber, Flag};
 use aryavarth_query::term_list::TermList;
-use aryavarth_query::text::{Language, SHORTEST_STEMMED};
+use aryavarth_query::text::{Language, MIN_STEMMED_WORD_LENGTH};
 use aryavarth_query::{KeyContent, Result, Schema, SearchBudget, StoredDocument};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Index;
-use crate::columns::{self, DocumentMetadata, ENTRIES, KEYS, LONG_TERMS};
-use crate::terms::{self, LONGEST_TEXT, STEM_END, TermKind, TermNamespace};
+use crate::columns::{self, DocumentMetadata, KEYS, LONG_TERMS, METADATA_COLUMN};
+use crate::terms::{self, MAX_TERM_TEXT_LENGTH, STEM_END, TermKind, TermNamespace};
 
 /// The position gap inserted between the values of a multi-valued text field, so that no phrase can
 /// match across them.
@@ -31,17 +31,17 @@ impl Index {
     ///
     /// # Errors
     /// Fails if a segment file is corrupt.
-    pub fn set(
+    pub fn update_document(
         &mut self,
         key: &[u8],
         stored: Option<StoredDocument>,
         memory: &dyn SearchBudget,
     ) -> crate::Result<IndexingOutcome> {
         assert!(self.unloaded.is_empty(), "the vectors are loaded before a change");
-        let old = self.find(key)?;
+        let old = self.find_document(key)?;
         old.map_or(Ok(()), |old| self.retire(old))?;
         let failed = self.failed.len();
-        let fits = |content: &KeyContent| content.source() == self.schema.source;
+        let fits = |content: &KeyContent| content.document_type() == self.schema.source;
         if let Some(stored) = stored.filter(|stored| stored.content.as_ref().is_none_or(fits)) {
             self.insert(key, stored, old, memory);
         }
@@ -111,13 +111,13 @@ impl Index {
     ) -> u32 {
         let number = self.layers.buffer().document_range().end;
         self.first_deadline = self.first_deadline.min(deadline.unwrap_or(u64::MAX));
-        self.layers.change_buffer(|buffer| {
+        self.layers.modify_buffer(|buffer| {
             buffer.begin_document();
-            buffer.add_value(ENTRIES, &entry.encode());
+            buffer.add_value(METADATA_COLUMN, &entry.encode());
             buffer.add_value(KEYS, key);
-            buffer.add_term(&TermNamespace::KEYS.term(key), 0);
+            buffer.add_term(&TermNamespace::KEYS.encode_term(key), 0);
             if let Some(deadline) = deadline {
-                buffer.add_term(&TermNamespace::DEADLINES.term(&deadline.to_be_bytes()), 0);
+                buffer.add_term(&TermNamespace::DEADLINES.encode_term(&deadline.to_be_bytes()), 0);
             }
         });
         number
@@ -125,13 +125,13 @@ impl Index {
 
     fn add_fields(&mut self, document: &Document, memory: &dyn SearchBudget) -> Result<()> {
         let language = document.language;
-        self.summary.languages |= 1 << language.number();
+        self.summary.languages |= 1 << language.id();
         for field in document.inexact.iter().map(|field| *field as u32) {
             if let Err(place) = self.summary.inexact.binary_search(&field) {
                 self.summary.inexact.insert(place, field);
             }
         }
-        self.layers.change_buffer(|buffer| {
+        self.layers.modify_buffer(|buffer| {
             let mut writer =
                 FieldWriter { buffer, memory, language, position: 0, term: Vec::new() };
             let mut fields = self.schema.fields.iter().enumerate().zip(&document.fields);
@@ -155,11 +155,11 @@ impl Index {
         for (&field, all) in &mut self.vectors {
             let FieldValues::Vectors(vectors) = &document.fields[field].0 else { continue };
             memory.reserve(vectors.len() * vector_size(&self.schema.fields[field]))?;
-            old.into_iter().for_each(|old| all.renumber(old, new));
-            all.set(new, xxh3_64(key), vectors);
+            old.into_iter().for_each(|old| all.renumber_document(old, new));
+            all.set_vectors(new, xxh3_64(key), vectors);
             if self.is_savable {
-                self.layers.change_buffer(|it| {
-                    it.add_value(columns::value_column(field), &all.codes(new))
+                self.layers.modify_buffer(|it| {
+                    it.add_value(columns::value_column(field), &all.export_quantized_vectors(new))
                 });
             }
         }
@@ -167,7 +167,7 @@ impl Index {
     }
 
     fn remove_vectors(&mut self, document: u32) {
-        self.vectors.values_mut().for_each(|all| all.set(document, 0, &[]));
+        self.vectors.values_mut().for_each(|all| all.set_vectors(document, 0, &[]));
     }
 }
 
@@ -215,7 +215,7 @@ impl FieldWriter<'_> {
     }
 
     fn add_term(&mut self, space: TermNamespace, text: &[u8], position: u32) -> bool {
-        space.write(text, &mut self.term);
+        space.encode_term_into(text, &mut self.term);
         self.buffer.add_term(&self.term, position)
     }
 
@@ -235,28 +235,28 @@ impl FieldWriter<'_> {
         (number, field): (FieldNumber, &Field),
         texts: &[TermList],
     ) -> Result<()> {
-        let has_stems = field.has_stems();
+        let has_stems = field.uses_stemming();
         let start = self.position;
-        let language = if has_stems { self.language.number() } else { 0 };
+        let language = if has_stems { self.language.id() } else { 0 };
         let [words, forms] = [TermKind::Word, TermKind::Form]
-            .map(|it| TermNamespace::new(it, number).in_language(language));
+            .map(|it| TermNamespace::new(it, number).with_language(language));
         for text in texts {
             self.position += if self.position > start { POSITION_GAP } else { 0 };
             for word in text.iter() {
                 let is_new =
                     self.add_term(words, word, if field.is_text() { self.position } else { 0 });
                 self.position += u32::from(field.is_text());
-                if word.len() > LONGEST_TEXT {
+                if word.len() > MAX_TERM_TEXT_LENGTH {
                     for part in [&terms::hash(word)[..], &(word.len() as u32).to_le_bytes(), word] {
                         self.buffer.add_value(LONG_TERMS, part);
                     }
                 } else if is_new
                     && has_stems
-                    && word.len() >= SHORTEST_STEMMED
+                    && word.len() >= MIN_STEMMED_WORD_LENGTH
                     && let stem = self.language.stem(word)
                     && stem != word
                 {
-                    self.buffer.add_link(&[&forms.0, &stem[..], &[STEM_END], word].concat());
+                    self.buffer.add_term_alias(&[&forms.0, &stem[..], &[STEM_END], word].concat());
                 }
                 self.memory.reserve(0)?;
             }

@@ -3,7 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use aryavarth_base::heap::measure;
+use aryavarth_base::heap::measure_heap_growth;
 use aryavarth_postings::{Buffer, Layer, Segment};
 use roaring::RoaringBitmap;
 
@@ -37,7 +37,7 @@ impl Layers {
     }
 
     /// Iterates over all layers from oldest to newest, ending with the buffer.
-    pub fn oldest_first(&self) -> impl DoubleEndedIterator<Item = Layer<'_>> {
+    pub fn iter_oldest_first(&self) -> impl DoubleEndedIterator<Item = Layer<'_>> {
         (0..=self.segments.len()).map(|place| self.layer_at(place))
     }
 
@@ -46,20 +46,20 @@ impl Layers {
     }
 
     /// Returns the index of the layer that contains `document`.
-    pub fn layer_index_of(&self, document: u32) -> usize {
+    pub fn layer_index_for_document(&self, document: u32) -> usize {
         self.ends.partition_point(|end| *end <= document)
     }
 
-    pub fn value(&self, column: usize, document: u32) -> Result<&[u8]> {
-        Ok(self.layer_at(self.layer_index_of(document)).column(column)?.get(document))
+    pub fn column_value(&self, column: usize, document: u32) -> Result<&[u8]> {
+        Ok(self.layer_at(self.layer_index_for_document(document)).column(column)?.get(document))
     }
 
     /// Splits `documents` into sorted, non-empty batches that each belong to a single layer.
-    pub fn batches(
+    pub fn batch_by_layer(
         &self,
         documents: &RoaringBitmap,
     ) -> impl Iterator<Item = (Layer<'_>, Vec<u32>)> {
-        self.oldest_first().flat_map(move |layer| {
+        self.iter_oldest_first().flat_map(move |layer| {
             let mut rest = documents.range(layer.document_range());
             std::iter::from_fn(move || {
                 let mut batch = Vec::with_capacity(rest.size_hint().0.min(BATCH));
@@ -75,8 +75,8 @@ impl Layers {
 
     /// Applies `change` to the buffer and measures its allocations. `change` must not retain or
     /// free memory outside the buffer.
-    pub fn change_buffer<R>(&mut self, change: impl FnOnce(&mut Buffer) -> R) -> R {
-        let (result, growth) = measure(|| change(&mut self.buffer));
+    pub fn modify_buffer<R>(&mut self, change: impl FnOnce(&mut Buffer) -> R) -> R {
+        let (result, growth) = measure_heap_growth(|| change(&mut self.buffer));
         self.buffer_memory += growth;
         result
     }

@@ -4,12 +4,12 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use aryavarth_postings::{Destination, Layer, Merge, Result, Segment};
+use aryavarth_postings::{Layer, Result, Segment, SegmentDestination, SegmentMerger};
 use roaring::RoaringBitmap;
 
 use super::Index;
 use super::merge_policy::{self, MergeMode, SegmentSize};
-use crate::terms::word_of_form;
+use crate::terms::stem_link_target;
 
 /// A run of adjacent segments that has been selected for merging.
 pub struct PlannedMerge {
@@ -25,7 +25,7 @@ impl PlannedMerge {
     /// Writes the merged segment. Returns `None` if no live documents remain.
     pub fn write(
         &self,
-        to: Destination<'_>,
+        to: SegmentDestination<'_>,
         is_cancelled: &dyn Fn() -> bool,
     ) -> Result<Option<Segment>> {
         let layers =
@@ -42,11 +42,11 @@ impl PlannedMerge {
 fn write(
     layers: &[Layer<'_>],
     dropped: &RoaringBitmap,
-    to: Destination<'_>,
+    to: SegmentDestination<'_>,
     is_cancelled: &dyn Fn() -> bool,
 ) -> Result<Option<Segment>> {
     let is_current = &|document| !dropped.contains(document);
-    Merge { layers, is_current, target_of: word_of_form, is_cancelled }.write(to)
+    SegmentMerger { layers, is_current, target_of: stem_link_target, is_cancelled }.write(to)
 }
 
 impl Index {
@@ -56,7 +56,7 @@ impl Index {
     }
 
     /// Turns the buffer into a segment. After an error, the index is unchanged.
-    pub fn flush(&mut self, to: Destination<'_>) -> Result<()> {
+    pub fn flush(&mut self, to: SegmentDestination<'_>) -> Result<()> {
         let dropped = self.outdated(self.layers.buffer().document_range());
         let segment = write(&[self.layers.buffer()], &dropped, to, &|| false)?;
         self.layers.replace_buffer(segment);
@@ -69,21 +69,21 @@ impl Index {
     pub fn plan_merge(
         &self,
         effort: MergeMode,
-        to: Destination<'_>,
+        to: SegmentDestination<'_>,
         most_bytes: usize,
     ) -> Option<PlannedMerge> {
         let segments = self.segments();
         let in_memory = |it: &Arc<Segment>| it.name().is_none();
-        let sizes = segments.iter().zip(self.layers.oldest_first()).map(|(segment, layer)| {
-            let is_movable = in_memory(segment) || matches!(to, Destination::Folder(_));
+        let sizes = segments.iter().zip(self.layers.iter_oldest_first()).map(|(segment, layer)| {
+            let is_movable = in_memory(segment) || matches!(to, SegmentDestination::Folder(_));
             let current = self.current.range_cardinality(layer.document_range());
             (is_movable || current == 0)
                 .then(|| SegmentSize::from_segment(segment, current, most_bytes))
         });
         let places = match (segments.iter().position(in_memory), to) {
             _ if !self.unloaded.is_empty() => return None,
-            (Some(place), Destination::Folder(_)) => place..place + 1,
-            _ => merge_policy::choose(&Vec::from_iter(sizes), effort)?,
+            (Some(place), SegmentDestination::Folder(_)) => place..place + 1,
+            _ => merge_policy::select_segments_to_merge(&Vec::from_iter(sizes), effort)?,
         };
         let base = |place| self.layers.layer_at(place).document_range().start;
         Some(PlannedMerge {
@@ -119,7 +119,7 @@ impl Index {
         let Some(first) = dropped.min() else { return };
         for vectors in self.vectors.values_mut() {
             moves(self.indexed.range(first..), dropped)
-                .for_each(|(old, new)| vectors.renumber(old, new));
+                .for_each(|(old, new)| vectors.renumber_document(old, new));
         }
         for set in [&mut self.current, &mut self.indexed, &mut self.failed] {
             let moved: RoaringBitmap =

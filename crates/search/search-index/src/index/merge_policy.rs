@@ -42,7 +42,10 @@ impl SegmentSize {
 
 /// Chooses the longest run of segments in which none dominates in size, or else a single segment
 /// with many obsolete documents. Segments whose size is `None` are never chosen.
-pub(super) fn choose(sizes: &[Option<SegmentSize>], effort: MergeMode) -> Option<Range<usize>> {
+pub(super) fn select_segments_to_merge(
+    sizes: &[Option<SegmentSize>],
+    effort: MergeMode,
+) -> Option<Range<usize>> {
     let (fewest, largest_share) = match effort {
         MergeMode::Busy => (8, 0.3),
         MergeMode::Idle => (2, 0.8),
@@ -72,7 +75,7 @@ mod tests {
         let mut rewritten = 0.0;
         for _ in 0..1000 {
             sizes.push(Some(SegmentSize { current: 1.0, fill: 0.003 }));
-            while let Some(places) = choose(&sizes, MergeMode::Busy) {
+            while let Some(places) = select_segments_to_merge(&sizes, MergeMode::Busy) {
                 let fill = sizes[places.clone()].iter().flatten().map(|it| it.fill).sum();
                 rewritten += fill;
                 sizes.splice(places, [Some(SegmentSize { current: 1.0, fill })]);

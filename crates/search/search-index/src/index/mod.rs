@@ -38,7 +38,7 @@ use self::layers::Layers;
 pub use self::merge::PlannedMerge;
 pub use self::merge_policy::MergeMode;
 pub use self::saved::SavedIndex;
-use crate::columns::{DocumentMetadata, ENTRIES, KEYS};
+use crate::columns::{DocumentMetadata, KEYS, METADATA_COLUMN};
 use crate::error::Result;
 use crate::terms::TermNamespace;
 
@@ -96,13 +96,13 @@ pub struct DocumentCounts {
 }
 
 impl Index {
-    /// Creates an empty index. Call [`end_loading`](Index::end_loading) once all existing keys have
+    /// Creates an empty index. Call [`end_loading`](Index::finish_loading) once all existing keys have
     /// been added.
     pub fn new(schema: Arc<Schema>, graphs: &SavedGraphs) -> Index {
         let vectors = schema.fields.iter().enumerate().filter_map(|(number, field)| {
             let FieldKind::Vector(vector) = field.kind else { return None };
             let resumed =
-                graphs.get(&field.name).map(|it| VectorIndex::from_saved(vector.shape, it));
+                graphs.get(&field.name).map(|it| VectorIndex::from_saved_graph(vector.shape, it));
             Some((number, resumed.unwrap_or_else(|| VectorIndex::new(vector.shape))))
         });
         Index {
@@ -121,7 +121,7 @@ impl Index {
 
     /// Marks the index as one that will never be saved, which reduces the memory needed for
     /// vectors.
-    pub fn transient(self) -> Index {
+    pub fn without_persistence(self) -> Index {
         Index { is_savable: false, ..self }
     }
 
@@ -147,8 +147,8 @@ impl Index {
 
     /// Returns any detected corruption, which requires rebuilding the index. A search result is
     /// valid only if this returns `None` afterwards.
-    pub fn corruption(&self) -> Option<PostingsError> {
-        self.segments().iter().find_map(|segment| segment.corruption())
+    pub fn corruption_error(&self) -> Option<PostingsError> {
+        self.segments().iter().find_map(|segment| segment.corruption_error())
     }
 
     /// Rereads all segment files to detect corruption that has occurred since they were first
@@ -158,22 +158,24 @@ impl Index {
     }
 
     /// Returns the number of the current document for `key`, if there is one.
-    pub(crate) fn find(&self, key: &[u8]) -> Result<Option<u32>> {
-        let term = TermNamespace::KEYS.term(key);
-        for layer in self.layers.oldest_first().rev() {
-            if let Some(postings) = layer.find(&term)? {
-                return Ok(postings.last()?.filter(|document| self.current.contains(*document)));
+    pub(crate) fn find_document(&self, key: &[u8]) -> Result<Option<u32>> {
+        let term = TermNamespace::KEYS.encode_term(key);
+        for layer in self.layers.iter_oldest_first().rev() {
+            if let Some(postings) = layer.find_postings(&term)? {
+                return Ok(postings
+                    .last_document()?
+                    .filter(|document| self.current.contains(*document)));
             }
         }
         Ok(None)
     }
 
     pub(crate) fn document_metadata(&self, document: u32) -> Result<DocumentMetadata> {
-        self.layers.value(ENTRIES, document).map(DocumentMetadata::decode)
+        self.layers.column_value(METADATA_COLUMN, document).map(DocumentMetadata::decode)
     }
 
-    pub(crate) fn key(&self, document: u32) -> Result<&[u8]> {
-        self.layers.value(KEYS, document)
+    pub(crate) fn document_key(&self, document: u32) -> Result<&[u8]> {
+        self.layers.column_value(KEYS, document)
     }
 
     /// Records the most recent indexing failure, which `FT.INFO` reports.
@@ -218,14 +220,14 @@ impl Index {
         // Verify the files first, because the caller may delete the returned keys.
         self.verify()?;
         let copy = |document| {
-            let key = self.key(document)?;
+            let key = self.document_key(document)?;
             memory.reserve(key.len())?;
             Ok(key.to_vec())
         };
         self.filter_by_slots(self.indexed.clone(), part)?.iter().map(copy).collect()
     }
 
-    pub fn counts(&self, part: SlotCoverage<'_>) -> Result<DocumentCounts> {
+    pub fn document_counts(&self, part: SlotCoverage<'_>) -> Result<DocumentCounts> {
         let [indexed, failed] =
             [&self.indexed, &self.failed].map(|it| self.filter_by_slots(it.clone(), part));
         Ok(DocumentCounts { indexed: indexed?.len(), failed: failed?.len() })
@@ -239,8 +241,8 @@ impl Index {
     ) -> Result<RoaringBitmap> {
         let SlotCoverage::Slots(accepts) = part else { return Ok(documents) };
         let mut accepted = RoaringBitmap::new();
-        for (layer, batch) in self.layers.batches(&documents) {
-            let entries = layer.column(ENTRIES)?;
+        for (layer, batch) in self.layers.batch_by_layer(&documents) {
+            let entries = layer.column(METADATA_COLUMN)?;
             accepted.extend(
                 batch.iter().filter(|it| accepts(DocumentMetadata::decode(entries.get(**it)).slot)),
             );

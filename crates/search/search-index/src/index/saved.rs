@@ -47,7 +47,7 @@ impl Index {
             set.optimize();
             set.serialize_into(&mut sets).expect("writing to a Vec cannot fail");
         }
-        let keys = self.current.range(buffered).map(|it| Ok(self.key(it)?.to_vec()));
+        let keys = self.current.range(buffered).map(|it| Ok(self.document_key(it)?.to_vec()));
         let saved = SavedIndex { segments, sets, summary, first_deadline: self.first_deadline };
         Ok(Some((saved, keys.collect::<Result<_>>()?)))
     }
@@ -80,9 +80,9 @@ impl Index {
             self.unloaded.start..self.unloaded.end.min(self.unloaded.start + VECTOR_LOAD_BATCH);
         for document in self.indexed.range(step.clone()) {
             for (field, vectors) in &mut self.vectors {
-                vectors.set_codes(
+                vectors.import_quantized_vectors(
                     document,
-                    self.layers.value(columns::value_column(*field), document)?,
+                    self.layers.column_value(columns::value_column(*field), document)?,
                 );
             }
         }

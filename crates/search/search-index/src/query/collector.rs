@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use aryavarth_postings::{Layer, Postings};
-use aryavarth_query::Host;
+use aryavarth_query::SearchHost;
 use roaring::RoaringBitmap;
 
 use super::ITEMS_PER_WORK_UNIT;
@@ -28,9 +28,11 @@ impl Collector {
         Collector { range: start / 8 * 8..end, few: Vec::new(), bits: Vec::new() }
     }
 
-    pub fn add(&mut self, postings: &Postings<'_>, host: &dyn Host) -> Result<()> {
-        host.spend(1 + postings.count() / ITEMS_PER_WORK_UNIT)?;
-        if self.bits.is_empty() && (self.few.len() + postings.count()) * SPARSE < self.range.len() {
+    pub fn add(&mut self, postings: &Postings<'_>, host: &dyn SearchHost) -> Result<()> {
+        host.spend(1 + postings.document_count() / ITEMS_PER_WORK_UNIT)?;
+        if self.bits.is_empty()
+            && (self.few.len() + postings.document_count()) * SPARSE < self.range.len()
+        {
             return Ok(postings.for_each_document(|document| self.few.push(document))?);
         }
         self.bits.resize(self.range.len().div_ceil(8), 0);

@@ -3,17 +3,19 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use aryavarth_postings::{FuzzyAutomaton, Layer, Postings};
-use aryavarth_query::error::invalid;
+use aryavarth_query::error::invalid_request;
 use aryavarth_query::query::Pattern;
 use aryavarth_query::schema::{FieldKind, FieldNumber};
-use aryavarth_query::{Host, SlotCoverage};
+use aryavarth_query::{SearchHost, SlotCoverage};
 use roaring::RoaringBitmap;
 
 use super::{ITEMS_PER_WORK_UNIT, Reader};
-use crate::columns::{LONG_TERMS, long_terms};
+use crate::columns::{LONG_TERMS, decode_long_terms};
 use crate::error::Result;
 use crate::index::Index;
-use crate::terms::{HEADER, LONGEST_TEXT, STEM_END, TermKind, TermNamespace, word_of_form};
+use crate::terms::{
+    HEADER, MAX_TERM_TEXT_LENGTH, STEM_END, TermKind, TermNamespace, stem_link_target,
+};
 
 /// An expansion limit of at least this value, which is the default, is treated as unlimited, so
 /// terms are not counted.
@@ -32,22 +34,22 @@ struct Vocabulary<'r> {
     /// The namespace of the links from stems to words, or `None` if the field does not use
     /// stemming.
     forms: Option<TermNamespace>,
-    host: &'r dyn Host,
+    host: &'r dyn SearchHost,
 }
 
 impl Index {
     fn vocabularies<'r>(
         &'r self,
         field: FieldNumber,
-        host: &'r dyn Host,
+        host: &'r dyn SearchHost,
     ) -> impl Iterator<Item = Vocabulary<'r>> {
-        let has_stems = self.schema().fields[field].has_stems();
+        let has_stems = self.schema().fields[field].uses_stemming();
         let languages = if has_stems { self.summary().languages } else { 1 };
         (0..32).filter(move |it| languages >> it & 1 == 1).flat_map(move |language| {
-            let space = |kind| TermNamespace::new(kind, field).in_language(language);
+            let space = |kind| TermNamespace::new(kind, field).with_language(language);
             let words = space(TermKind::Word);
             let forms = has_stems.then(|| space(TermKind::Form));
-            self.layers().oldest_first().enumerate().map(move |(place, layer)| Vocabulary {
+            self.layers().iter_oldest_first().enumerate().map(move |(place, layer)| Vocabulary {
                 layer,
                 place,
                 words,
@@ -61,15 +63,16 @@ impl Index {
     ///
     /// # Errors
     /// Fails if the schema has no tag field with this name, or if `host` aborts the work.
-    pub fn tags(
+    pub fn distinct_tags(
         &self,
         name: &[u8],
         part: SlotCoverage<'_>,
-        host: &dyn Host,
+        host: &dyn SearchHost,
     ) -> Result<Vec<Vec<u8>>> {
-        let field = self.schema().find(name).ok_or_else(|| invalid("No such field"))?;
+        let field =
+            self.schema().find_field(name).ok_or_else(|| invalid_request("No such field"))?;
         if !matches!(self.schema().fields[field].kind, FieldKind::Tag { .. }) {
-            return Err(invalid("Not a tag field").into());
+            return Err(invalid_request("Not a tag field").into());
         }
         let among = self.filter_by_slots(self.indexed_documents().clone(), part)?;
         let mut tags = BTreeSet::new();
@@ -88,7 +91,7 @@ impl Index {
 impl<'r> Reader<'r> {
     /// Calls `found` for each term that matches `pattern`, with its layer index, its postings and
     /// the weight of its field.
-    pub(super) fn expand(
+    pub(super) fn expand_pattern(
         self,
         fields: &[FieldNumber],
         pattern: &Pattern,
@@ -113,7 +116,7 @@ impl<'r> Reader<'r> {
             let mut first = BTreeMap::<Vec<u8>, Vec<_>>::new();
             for vocabulary in index.vocabularies(field, host) {
                 vocabulary.each_candidate(pattern, fuzzy.as_ref(), &mut |text, postings| {
-                    host.spend(pattern.cost(text))?;
+                    host.spend(pattern.match_cost(text))?;
                     if !is_word && !matches(text) {
                         return Ok(());
                     }
@@ -144,17 +147,18 @@ impl<'r> Vocabulary<'r> {
         self.host.spend(1)?;
         match (pattern, self.forms, fuzzy) {
             (Pattern::Stemmed { word, stem }, Some(forms), _) => {
-                let mut terms = BTreeSet::from([word, stem].map(|text| self.words.term(text)));
-                let prefix = [&forms.prefix(stem)[..], &[STEM_END]].concat();
+                let mut terms =
+                    BTreeSet::from([word, stem].map(|text| self.words.encode_term(text)));
+                let prefix = [&forms.encode_prefix(stem)[..], &[STEM_END]].concat();
                 let mut links = self.layer.terms_from(&prefix)?;
                 while let Some((form, _)) = links.next_with_prefix(&prefix) {
                     self.host.spend(1)?;
-                    terms.insert(word_of_form(form));
+                    terms.insert(stem_link_target(form));
                 }
                 terms.iter().try_for_each(|term| self.look_up(term, show))
             }
             (Pattern::Exact(word) | Pattern::Stemmed { word, .. }, ..) => {
-                self.look_up(&self.words.term(word), show)
+                self.look_up(&self.words.encode_term(word), show)
             }
             (Pattern::Prefix(prefix), ..) => self.each_with_prefix(prefix, show),
             (.., Some(fuzzy)) => {
@@ -170,22 +174,22 @@ impl<'r> Vocabulary<'r> {
     }
 
     fn look_up(self, term: &[u8], show: TermVisitor<'_, 'r>) -> Result<()> {
-        self.layer.find(term)?.map_or(Ok(()), |postings| show(&term[HEADER..], postings))
+        self.layer.find_postings(term)?.map_or(Ok(()), |postings| show(&term[HEADER..], postings))
     }
 
     fn each_with_prefix(self, prefix: &[u8], show: TermVisitor<'_, 'r>) -> Result<()> {
-        let prefix = self.words.prefix(prefix);
+        let prefix = self.words.encode_prefix(prefix);
         let mut terms = self.layer.terms_from(&prefix)?;
         while let Some((term, postings)) = terms.next_with_prefix(&prefix) {
             let mut text = &term[HEADER..];
-            if text.len() > LONGEST_TEXT
-                && let Some(document) = postings.last()?
+            if text.len() > MAX_TERM_TEXT_LENGTH
+                && let Some(document) = postings.last_document()?
             {
-                let all = long_terms(self.layer.column(LONG_TERMS)?.get(document));
+                let all = decode_long_terms(self.layer.column(LONG_TERMS)?.get(document));
                 if let Some((passed, (_, whole))) =
                     all.enumerate().find(|(_, it)| term.ends_with(it.0))
                 {
-                    self.host.spend((passed + postings.count()) / ITEMS_PER_WORK_UNIT)?;
+                    self.host.spend((passed + postings.document_count()) / ITEMS_PER_WORK_UNIT)?;
                     text = whole;
                 }
             }
@@ -195,8 +199,12 @@ impl<'r> Vocabulary<'r> {
     }
 }
 
-fn has_any(postings: &Postings<'_>, documents: &RoaringBitmap, host: &dyn Host) -> Result<bool> {
-    host.spend(postings.count() / ITEMS_PER_WORK_UNIT)?;
+fn has_any(
+    postings: &Postings<'_>,
+    documents: &RoaringBitmap,
+    host: &dyn SearchHost,
+) -> Result<bool> {
+    host.spend(postings.document_count() / ITEMS_PER_WORK_UNIT)?;
     let mut is_found = false;
     postings.for_each_document(|document| is_found = is_found || documents.contains(document))?;
     Ok(is_found)

@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use aryavarth_postings::{Column, Layer};
 use aryavarth_query::aggregate::{Accumulator, Aggregation, Pipeline, Reducer};
-use aryavarth_query::budget::{BYTES_PER_WORK_UNIT, sort};
+use aryavarth_query::budget::{BYTES_PER_WORK_UNIT, sort_within_budget};
 use aryavarth_query::request::ValueOrigin;
 use aryavarth_query::schema::{Field, FieldKind};
 use aryavarth_query::{ParsedSearch, Row, Value};
 use roaring::RoaringBitmap;
 
 use super::Reader;
-use crate::columns::{self, DocumentMetadata, ENTRIES};
+use crate::columns::{self, DocumentMetadata, METADATA_COLUMN};
 use crate::error::Result;
 use crate::index::Index;
 
@@ -44,13 +44,13 @@ impl<'r> Grouping<'r> {
         request: &'r ParsedSearch,
         aggregation: &'r Aggregation,
     ) -> Option<Grouping<'r>> {
-        let (keys, reducers) = aggregation.unordered_grouping()?;
+        let (keys, reducers) = aggregation.order_independent_grouping()?;
         let property = |name: &'r [u8]| {
             let number = match &request.outputs.iter().find(|it| it.0 == name)?.1 {
                 ValueOrigin::Column(number) => *number,
                 ValueOrigin::Stored(selector) => {
                     let is_it =
-                        |it: &Field| Arc::ptr_eq(&it.selector, selector) && it.is_sorted_by_text();
+                        |it: &Field| Arc::ptr_eq(&it.selector, selector) && it.has_text_sort_key();
                     let number = request.schema.fields.iter().position(is_it);
                     number.filter(|it| !index.summary().inexact.contains(&(*it as u32)))?
                 }
@@ -59,7 +59,7 @@ impl<'r> Grouping<'r> {
             let field = &request.schema.fields[number];
             Some(Property { name, field, column: columns::sort_key_column(number, field) })
         };
-        let mut inputs = Vec::from_iter(reducers.iter().flat_map(Reducer::inputs));
+        let mut inputs = Vec::from_iter(reducers.iter().flat_map(Reducer::input_properties));
         inputs.sort_unstable();
         inputs.dedup();
         Some(Grouping {
@@ -82,10 +82,10 @@ impl<'r> Grouping<'r> {
         let mut key = Vec::new();
         let fields = self.inputs.iter().map(|it| (it.name.to_vec(), Value::Null)).collect();
         let mut row = Row { fields, ..Row::default() };
-        for (layer, batch) in index.layers().batches(documents) {
+        for (layer, batch) in index.layers().batch_by_layer(documents) {
             let keys = open(&self.keys, layer)?;
             let inputs = open(&self.inputs, layer)?;
-            let entries = layer.column(ENTRIES)?;
+            let entries = layer.column(METADATA_COLUMN)?;
             for document in batch {
                 let value = |(field, column): &(&Field, Column<'_>)| {
                     columns::decode_sort_key(field, column.get(document))
@@ -121,13 +121,13 @@ impl<'r> Grouping<'r> {
                     .zip(&inputs)
                     .for_each(|(field, input)| field.1 = value(input));
                 for (reducer, accumulator) in self.reducers.iter().zip(&mut group.accumulators) {
-                    reducer.add(accumulator, &row, host)?;
+                    reducer.accumulate(accumulator, &row, host)?;
                 }
                 host.spend(1 + (keys.len() + self.reducers.len()) / 16)?;
             }
         }
         drop(places);
-        sort(&mut groups, 1, host, &|one, other| one.order.cmp(&other.order))?;
+        sort_within_budget(&mut groups, 1, host, &|one, other| one.order.cmp(&other.order))?;
         for Group { key, accumulators, .. } in groups {
             host.spend(1)?;
             pipeline.push_group(key, accumulators);

@@ -11,7 +11,7 @@ mod rows;
 mod score;
 mod select;
 
-use aryavarth_query::{Host, SlotCoverage};
+use aryavarth_query::{SearchHost, SlotCoverage};
 
 use crate::index::Index;
 
@@ -19,7 +19,7 @@ use crate::index::Index;
 #[derive(Clone, Copy)]
 struct Reader<'r> {
     index: &'r Index,
-    host: &'r dyn Host,
+    host: &'r dyn SearchHost,
     /// The slots that this search covers. Documents in other slots may match, but their keys must
     /// not be read.
     part: SlotCoverage<'r>,

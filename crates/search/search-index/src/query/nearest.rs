@@ -4,7 +4,7 @@
 use std::collections::BinaryHeap;
 
 use aryavarth_query::document::ContentReader;
-use aryavarth_query::query::Similarity;
+use aryavarth_query::query::SimilarityQuery;
 use aryavarth_query::schema::FieldKind;
 use aryavarth_query::{FieldSelection, Schema, SearchError};
 use aryavarth_types::elements::{pack_score, unpack_score};
@@ -20,13 +20,14 @@ const APPROXIMATE_FROM: usize = 10_000;
 
 /// Returns the `count` documents in `among` that are nearest to the query vector, with their
 /// distances.
-pub(super) fn nearest(
+pub(super) fn find_nearest(
     reader: Reader<'_>,
-    to: &Similarity,
+    to: &SimilarityQuery,
     count: usize,
     among: &RoaringBitmap,
 ) -> Result<Vec<(u32, f64)>> {
-    let mut candidates = candidates(reader, to, among, |all, probe| all.nearest(probe, count))?;
+    let mut candidates =
+        candidates(reader, to, among, |all, probe| all.find_nearest(probe, count))?;
     if is_approximate(reader, to) {
         narrow(&mut candidates, to.vector.len());
     }
@@ -52,15 +53,15 @@ pub(super) fn nearest(
 }
 
 /// Returns the documents in `among` that are within the radius of the query vector.
-pub(super) fn within_radius(
+pub(super) fn find_within_radius(
     reader: Reader<'_>,
-    to: &Similarity,
+    to: &SimilarityQuery,
     among: &RoaringBitmap,
 ) -> Result<RoaringBitmap> {
     let mut inside = RoaringBitmap::new();
-    for it in
-        candidates(reader, to, among, |all, probe| all.within_radius(probe, to.radius, to.epsilon))?
-    {
+    for it in candidates(reader, to, among, |all, probe| {
+        all.find_within_radius(probe, to.radius, to.epsilon)
+    })? {
         if it.at_most <= to.radius
             || read_distance(reader, to, it.document)?.is_some_and(|it| it <= to.radius.into())
         {
@@ -72,12 +73,12 @@ pub(super) fn within_radius(
 
 fn candidates<E>(
     reader: Reader<'_>,
-    to: &Similarity,
+    to: &SimilarityQuery,
     among: &RoaringBitmap,
     search: impl FnOnce(&VectorIndex, &VectorQuery<'_>) -> std::result::Result<Vec<Candidate>, E>,
 ) -> Result<Vec<Candidate>> {
     let Reader { index, host, .. } = reader;
-    let Some(vectors) = index.vectors_of(to.field) else { return Ok(Vec::new()) };
+    let Some(vectors) = index.vector_index_for_field(to.field) else { return Ok(Vec::new()) };
     let among = Some(among).filter(|among| among.len() < index.document_count());
     let is_cancelled = &|| host.check().is_err();
     match search(
@@ -89,10 +90,13 @@ fn candidates<E>(
     }
 }
 
-fn is_approximate(reader: Reader<'_>, to: &Similarity) -> bool {
+fn is_approximate(reader: Reader<'_>, to: &SimilarityQuery) -> bool {
     let kind = reader.index.schema().fields[to.field].kind;
     matches!(kind, FieldKind::Vector(field) if field.shape.graph.is_some())
-        && reader.index.vectors_of(to.field).is_some_and(|it| it.len() >= APPROXIMATE_FROM)
+        && reader
+            .index
+            .vector_index_for_field(to.field)
+            .is_some_and(|it| it.len() >= APPROXIMATE_FROM)
 }
 
 /// Tightens the candidates' lower bounds, so that far fewer exact vectors must be read.
@@ -108,22 +112,22 @@ fn narrow(candidates: &mut [Candidate], dimensions: usize) {
     candidates.sort_by(|one, other| one.at_least.total_cmp(&other.at_least));
 }
 
-fn read_distance(reader: Reader<'_>, to: &Similarity, document: u32) -> Result<Option<f64>> {
+fn read_distance(reader: Reader<'_>, to: &SimilarityQuery, document: u32) -> Result<Option<f64>> {
     let field = &reader.index.schema().fields[to.field];
     let opened = reader.read_document(document, FieldSelection::Fields(&[&field.selector.text]))?;
-    Ok(opened.and_then(|opened| distance(reader.index.schema(), to, &opened)))
+    Ok(opened.and_then(|opened| exact_distance(reader.index.schema(), to, &opened)))
 }
 
 /// Returns the exact distance from the query to the document's nearest vector, or `None` if it has
 /// no vectors.
-pub(super) fn distance(
+pub(super) fn exact_distance(
     schema: &Schema,
-    to: &Similarity,
+    to: &SimilarityQuery,
     opened: &ContentReader<'_>,
 ) -> Option<f64> {
     let field = &schema.fields[to.field];
     let FieldKind::Vector(kind) = &field.kind else { return None };
-    let vectors = opened.vectors(&field.selector, kind).ok()??;
+    let vectors = opened.read_vectors(&field.selector, kind).ok()??;
     let distances = vectors.iter().map(|vector| kind.shape.metric.distance(vector, &to.vector));
     distances.reduce(f32::min).map(|distance| f64::from(distance) + 0.0)
 }

@@ -2,12 +2,12 @@
 //! in a document.
 
 use aryavarth_postings::Positions;
-use aryavarth_query::query::Proximity;
+use aryavarth_query::query::ProximityConstraint;
 use roaring::RoaringBitmap;
 
 use super::select::{ExpandedWord, Matches, Scoring};
 use super::{ITEMS_PER_WORK_UNIT, Reader};
-use crate::columns::{DocumentMetadata, ENTRIES};
+use crate::columns::{DocumentMetadata, METADATA_COLUMN};
 use crate::error::Result;
 
 /// Approximate number of words in the documents that are checked in one batch, which bounds the
@@ -21,15 +21,15 @@ impl Reader<'_> {
         self,
         documents: RoaringBitmap,
         parts: &[Matches<'_>],
-        proximity: Proximity,
+        proximity: ProximityConstraint,
     ) -> Result<RoaringBitmap> {
         let sequence = Vec::from_iter(parts.iter().flat_map(sequence_of));
         if sequence.len() < 2 {
             return Ok(documents);
         }
         let mut close = RoaringBitmap::new();
-        for (layer, batch) in self.index.layers().batches(&documents) {
-            let entries = layer.column(ENTRIES)?;
+        for (layer, batch) in self.index.layers().batch_by_layer(&documents) {
+            let entries = layer.column(METADATA_COLUMN)?;
             let mut words = 0;
             let has_room = |document: &u32, _: &u32| {
                 words += DocumentMetadata::decode(entries.get(*document)).records as usize
@@ -45,17 +45,18 @@ impl Reader<'_> {
                 // Compute a bitmask of the positions, modulo 64, at which the phrase could start.
                 // This quickly rules out most documents.
                 let mut starts = vec![u64::MAX; documents.len()];
-                for (distance, part) in (0..).zip(&found).filter(|_| proximity == Proximity::PHRASE)
+                for (distance, part) in
+                    (0..).zip(&found).filter(|_| proximity == ProximityConstraint::PHRASE)
                 {
                     starts
                         .iter_mut()
-                        .zip(part.signatures())
+                        .zip(part.position_bitmasks())
                         .for_each(|(it, own)| *it &= own.rotate_right(distance));
                 }
                 for (place, document) in documents.iter().enumerate().filter(|it| starts[it.0] != 0)
                 {
                     lists.clear();
-                    lists.extend(found.iter().map(|it| it.nth(place)));
+                    lists.extend(found.iter().map(|it| it.document_positions(place)));
                     if proximity.is_satisfied_by(&lists, self.host)? {
                         close.insert(*document);
                     }
@@ -70,9 +71,9 @@ impl Reader<'_> {
     fn positions(self, part: &[&ExpandedWord<'_>], documents: &[u32]) -> Result<Positions> {
         let mut found = Positions::default();
         for words in part {
-            for (postings, _) in self.terms_in(words, documents)? {
+            for (postings, _) in self.candidate_terms(words, documents)? {
                 let before = found.count();
-                postings.positions(documents, &mut found)?;
+                postings.collect_positions(documents, &mut found)?;
                 self.host.spend(1 + (found.count() - before) / ITEMS_PER_WORK_UNIT)?;
             }
         }

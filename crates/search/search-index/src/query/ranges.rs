@@ -74,7 +74,7 @@ impl Reader<'_> {
         accepts: impl Fn(&[u8]) -> bool,
     ) -> Result<RoaringBitmap> {
         let mut accepted = RoaringBitmap::new();
-        for layer in self.index.layers().oldest_first() {
+        for layer in self.index.layers().iter_oldest_first() {
             let count = among.range_cardinality(layer.document_range()) as usize;
             if count == 0 || range.is_empty() {
                 continue;
@@ -106,10 +106,11 @@ impl Reader<'_> {
         candidates: usize,
     ) -> Result<Option<RoaringBitmap>> {
         let space = TermNamespace::new(TermKind::Number, field);
-        let [first, last] = [range.start(), range.end()].map(|it| space.term(&it.to_be_bytes()));
+        let [first, last] =
+            [range.start(), range.end()].map(|it| space.encode_term(&it.to_be_bytes()));
         let most = candidates / TERM_COST_IN_VALUES;
         let mut left = candidates;
-        if most == 0 || layer.count_between(&first, &last, most)? == most {
+        if most == 0 || layer.count_terms_in_range(&first, &last, most)? == most {
             return Ok(None);
         }
         let mut terms = layer.terms_from(&first)?;
@@ -117,7 +118,7 @@ impl Reader<'_> {
         while let Some((term, postings)) = terms.next_with_prefix(&space.0)
             && range.contains(&decode_integer_term(term))
         {
-            let Some(rest) = left.checked_sub(postings.count()) else { return Ok(None) };
+            let Some(rest) = left.checked_sub(postings.document_count()) else { return Ok(None) };
             left = rest;
             found.add(&postings, self.host)?;
         }

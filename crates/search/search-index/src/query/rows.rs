@@ -4,22 +4,22 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use aryavarth_query::aggregate::{Aggregation, Pipeline};
-use aryavarth_query::budget::{BYTES_PER_WORK_UNIT, comparison_weight, sort};
+use aryavarth_query::budget::{BYTES_PER_WORK_UNIT, comparison_weight, sort_within_budget};
 use aryavarth_query::document::{ContentReader, JsonReplyFormat};
-use aryavarth_query::error::invalid;
+use aryavarth_query::error::invalid_request;
 use aryavarth_query::request::ValueOrigin;
 use aryavarth_query::row::lookup_cost;
 use aryavarth_query::{
-    FieldSelection, Host, KeyContent, ParsedSearch, Rank, ResultOptions, Row, SearchKind,
-    SearchResults, SlotCoverage, Value,
+    FieldSelection, KeyContent, ParsedSearch, RankingKey, ResultOptions, Row, SearchHost,
+    SearchKind, SearchResults, SlotCoverage, Value,
 };
 use roaring::RoaringBitmap;
 
 use super::groups::Grouping;
-use super::score::Scores;
+use super::score::DocumentScorer;
 use super::select::Matches;
 use super::{ITEMS_PER_WORK_UNIT, Reader, nearest};
-use crate::columns::{self, DocumentMetadata, ENTRIES};
+use crate::columns::{self, DocumentMetadata, METADATA_COLUMN};
 use crate::error::Result;
 use crate::index::Index;
 
@@ -38,7 +38,7 @@ struct Run<'r> {
     reader: Reader<'r>,
     request: &'r ParsedSearch,
     matches: Matches<'r>,
-    scores: Scores<'r>,
+    scores: DocumentScorer<'r>,
     /// The distance of each nearest neighbor. Empty unless the query has a `KNN` clause.
     distances: BTreeMap<u32, f64>,
 }
@@ -53,7 +53,7 @@ impl Index {
         &self,
         request: &ParsedSearch,
         part: SlotCoverage<'_>,
-        host: &dyn Host,
+        host: &dyn SearchHost,
     ) -> Result<SearchResults> {
         // Always check once, because a script can loop over searches that are too short to reach
         // any other check.
@@ -64,20 +64,20 @@ impl Index {
             let mut named = RoaringBitmap::new();
             for key in keys {
                 host.spend(1 + self.segments().len() + key.len() / BYTES_PER_WORK_UNIT)?;
-                named.extend(self.find(key)?);
+                named.extend(self.find_document(key)?);
             }
             among = Cow::Owned(named & self.indexed_documents());
         }
-        let mut matches = reader.select(&request.query.filter, &among)?;
+        let mut matches = reader.find_matches(&request.query.filter, &among)?;
         // Filter by slot last, because doing so visits every document.
         matches.documents = self.filter_by_slots(matches.documents, part)?;
         let mut distances = BTreeMap::new();
         if let Some(it) = &request.query.nearest {
-            distances.extend(nearest::nearest(reader, &it.to, it.count, &matches.documents)?);
+            distances.extend(nearest::find_nearest(reader, &it.to, it.count, &matches.documents)?);
             matches.documents = distances.keys().collect();
         }
         let total = matches.documents.len();
-        let scores = Scores::new(reader, request.scorer);
+        let scores = DocumentScorer::new(reader, request.scorer);
         let run = Run { reader, request, matches, scores, distances };
         match &request.kind {
             SearchKind::Search(listing) => Ok(SearchResults { total, rows: run.list(listing)? }),
@@ -102,7 +102,8 @@ impl<'r> Reader<'r> {
             wanted.filter(|_| place.is_multiple_of(PREFETCH_BATCH) && place < all.len())
         {
             let next = all[place..].iter().take(PREFETCH_BATCH);
-            let keys: Vec<_> = next.map(|it| self.index.key(*it)).collect::<Result<_>>()?;
+            let keys: Vec<_> =
+                next.map(|it| self.index.document_key(*it)).collect::<Result<_>>()?;
             self.host.fetch(&keys, wanted);
         }
         Ok(())
@@ -117,7 +118,7 @@ impl<'r> Reader<'r> {
     ) -> Result<Option<ContentReader<'r>>> {
         let host = self.host;
         host.check()?;
-        let content = host.read(self.index.key(document)?, wanted)?;
+        let content = host.read(self.index.document_key(document)?, wanted)?;
         Ok(content.map(|content| ContentReader::new(content, host)))
     }
 }
@@ -128,15 +129,15 @@ impl<'r> Run<'r> {
     #[inline]
     fn each_hit(
         &self,
-        scores: Option<&Scores<'_>>,
+        scores: Option<&DocumentScorer<'_>>,
         column: Option<usize>,
         mut show: impl FnMut(Hit<'r>) -> Result<()>,
     ) -> Result<()> {
         let query = &self.request.query;
         let scores = scores.filter(|_| query.nearest.is_none() || !query.has_no_filter());
-        for (layer, batch) in self.reader.index.layers().batches(&self.matches.documents) {
+        for (layer, batch) in self.reader.index.layers().batch_by_layer(&self.matches.documents) {
             self.reader.host.spend(1 + batch.len() / ITEMS_PER_WORK_UNIT)?;
-            let entries = layer.column(ENTRIES)?;
+            let entries = layer.column(METADATA_COLUMN)?;
             let values = column.map(|number| layer.column(number)).transpose()?;
             let scores =
                 scores.map(|it| it.score_batch(&self.matches, &batch, entries)).transpose()?;
@@ -161,8 +162,8 @@ impl<'r> Run<'r> {
     }
 
     #[inline]
-    fn rank(&self, document: u32, order: u64, score: f64) -> Rank {
-        Rank { score, distance: self.distance(document), order, sort_key: Value::Null }
+    fn rank(&self, document: u32, order: u64, score: f64) -> RankingKey {
+        RankingKey { score, distance: self.distance(document), order, sort_key: Value::Null }
     }
 
     fn list(&self, listing: &ResultOptions) -> Result<Vec<Row>> {
@@ -176,14 +177,16 @@ impl<'r> Run<'r> {
         if window.is_empty() {
             return Ok(Vec::new());
         }
-        let keep_best = |ranked: &mut Vec<(u32, Rank)>| {
+        let keep_best = |ranked: &mut Vec<(u32, RankingKey)>| {
             let weight =
                 comparison_weight(ranked.iter().map(|(_, rank)| rank.sort_key.memory_usage()));
-            sort(ranked, weight, self.reader.host, &|one, other| listing.compare(&one.1, &other.1))
-                .map(|()| ranked.truncate(window.end))
+            sort_within_budget(ranked, weight, self.reader.host, &|one, other| {
+                listing.compare(&one.1, &other.1)
+            })
+            .map(|()| ranked.truncate(window.end))
         };
         let mut ranked = Vec::new();
-        let mut worst_kept = None::<Rank>;
+        let mut worst_kept = None::<RankingKey>;
         let origin = listing.sort.as_ref().map(|(origin, _)| origin);
         let column = match origin {
             Some(&ValueOrigin::Column(field)) => {
@@ -212,7 +215,7 @@ impl<'r> Run<'r> {
         })?;
         keep_best(&mut ranked)?;
         let mut rows = Vec::new();
-        let names = self.request.needed_fields();
+        let names = self.request.required_fields();
         ranked.drain(..window.start.min(ranked.len()));
         let documents: Vec<u32> = ranked.iter().map(|(document, _)| *document).collect();
         let wanted = self.wanted(&names);
@@ -236,7 +239,7 @@ impl<'r> Run<'r> {
             grouping.run(self.reader, &self.matches.documents, &mut pipeline)?;
         } else {
             let most =
-                if is_whole || !has_nearest { aggregation.needed_rows() } else { usize::MAX };
+                if is_whole || !has_nearest { aggregation.max_input_rows() } else { usize::MAX };
             self.push_rows(most, &mut pipeline)?;
         }
         Ok(pipeline.finish(self.matches.documents.len())?)
@@ -251,7 +254,7 @@ impl<'r> Run<'r> {
             let compare = |a: &Ranked, b: &Ranked| {
                 self.distance(a.0).total_cmp(&self.distance(b.0)).then(a.1.cmp(&b.1))
             };
-            sort(hits, 1, host, &compare).map(|()| hits.truncate(most))
+            sort_within_budget(hits, 1, host, &compare).map(|()| hits.truncate(most))
         };
         let capacity = (self.matches.documents.len() as usize).min(most.saturating_mul(2).max(64));
         host.reserve(capacity * size_of::<Ranked>())?;
@@ -265,7 +268,7 @@ impl<'r> Run<'r> {
             Ok(())
         })?;
         keep_first(&mut hits)?;
-        let names = self.request.needed_fields();
+        let names = self.request.required_fields();
         let wanted = self.wanted(&names);
         for hits in hits.chunks(PREFETCH_BATCH) {
             self.reader.prefetch_documents(
@@ -282,8 +285,8 @@ impl<'r> Run<'r> {
     }
 
     #[inline]
-    fn sort_key(&self, hit: Hit<'_>, rank: &Rank, origin: &ValueOrigin) -> Result<Value> {
-        let key = match (origin, origin.field(&self.request.schema)) {
+    fn sort_key(&self, hit: Hit<'_>, rank: &RankingKey, origin: &ValueOrigin) -> Result<Value> {
+        let key = match (origin, origin.source_field(&self.request.schema)) {
             (ValueOrigin::Column(field), _) => {
                 columns::decode_sort_key(&self.request.schema.fields[*field], hit.value)
             }
@@ -315,7 +318,7 @@ impl<'r> Run<'r> {
     fn row(
         &self,
         document: u32,
-        rank: Rank,
+        rank: RankingKey,
         wanted: Option<FieldSelection<'_>>,
     ) -> Result<Option<Row>> {
         let ParsedSearch { outputs, shows_all_fields, schema, .. } = self.request;
@@ -333,11 +336,11 @@ impl<'r> Run<'r> {
             fields.extend(value.map(|value| (name.clone(), value)));
         }
         if let Some(why) = opened.as_ref().and_then(|opened| opened.failure.get()) {
-            return Err(invalid(format!("ERR a path cannot be followed: {why}")).into());
+            return Err(invalid_request(format!("ERR a path cannot be followed: {why}")).into());
         }
         let payload = schema.payload_field.as_ref().zip(opened.as_ref());
         let payload =
-            payload.and_then(|(field, opened)| opened.value(field, JsonReplyFormat::First));
+            payload.and_then(|(field, opened)| opened.read_value(field, JsonReplyFormat::First));
         if let Some(opened) = opened.filter(|_| *shows_all_fields) {
             let is_new = |name: &[u8]| outputs.iter().all(|(known, _)| known != name);
             for (name, text) in all_fields(opened.content, self.request.json_form) {
@@ -347,35 +350,37 @@ impl<'r> Run<'r> {
                 }
             }
         }
-        let key = self.reader.index.key(document)?.to_vec();
+        let key = self.reader.index.document_key(document)?.to_vec();
         Ok(Some(Row { key, rank, payload: payload.unwrap_or_default(), fields }))
     }
 
     fn value(
         &self,
         document: u32,
-        rank: &Rank,
+        rank: &RankingKey,
         origin: &ValueOrigin,
         opened: Option<&ContentReader<'_>>,
     ) -> Result<Option<Value>> {
         let index = self.reader.index;
         let schema = &self.request.schema;
         Ok(match origin {
-            ValueOrigin::Key => Some(Value::Text(index.key(document)?.to_vec())),
+            ValueOrigin::Key => Some(Value::Text(index.document_key(document)?.to_vec())),
             ValueOrigin::Score => Some(Value::Number(rank.score)),
             ValueOrigin::Nearest => Some(Value::Number(rank.distance)),
             ValueOrigin::Range(to) => {
-                let distance = opened.and_then(|opened| nearest::distance(schema, to, opened));
+                let distance =
+                    opened.and_then(|opened| nearest::exact_distance(schema, to, opened));
                 distance.filter(|distance| *distance <= to.radius.into()).map(Value::Number)
             }
             ValueOrigin::Column(number) => {
                 let field = &schema.fields[*number];
-                let bytes =
-                    index.layers().value(columns::sort_key_column(*number, field), document)?;
+                let bytes = index
+                    .layers()
+                    .column_value(columns::sort_key_column(*number, field), document)?;
                 Some(columns::decode_sort_key(field, bytes)).filter(|it| *it != Value::Null)
             }
             ValueOrigin::Stored(selector) => {
-                opened.and_then(|it| it.value(selector, self.request.json_form))
+                opened.and_then(|it| it.read_value(selector, self.request.json_form))
             }
         })
     }

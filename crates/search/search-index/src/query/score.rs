@@ -14,7 +14,7 @@ const K1: f64 = 1.2_f32 as f64;
 const B: f64 = 0.75;
 
 /// Scores the documents of one search.
-pub(super) struct Scores<'r> {
+pub(super) struct DocumentScorer<'r> {
     reader: Reader<'r>,
     scorer: Scorer,
     /// Number of documents in the index.
@@ -22,10 +22,10 @@ pub(super) struct Scores<'r> {
     average_length: f64,
 }
 
-impl<'r> Scores<'r> {
-    pub fn new(reader: Reader<'r>, scorer: Scorer) -> Scores<'r> {
+impl<'r> DocumentScorer<'r> {
+    pub fn new(reader: Reader<'r>, scorer: Scorer) -> DocumentScorer<'r> {
         let count = reader.index.document_count() as f64;
-        Scores {
+        DocumentScorer {
             reader,
             scorer,
             count,
@@ -102,10 +102,10 @@ impl<'r> Scores<'r> {
     ) -> Result<Vec<f64>> {
         let mut scores = vec![0.0; documents.len()];
 
-        for (postings, weight) in self.reader.terms_in(words, documents)? {
+        for (postings, weight) in self.reader.candidate_terms(words, documents)? {
             self.reader
                 .host
-                .spend(1 + postings.count().min(documents.len()) / ITEMS_PER_WORK_UNIT)?;
+                .spend(1 + postings.document_count().min(documents.len()) / ITEMS_PER_WORK_UNIT)?;
             postings.for_each_frequency(documents, |place, count| {
                 scores[place] += f64::from(count) * weight
             })?;

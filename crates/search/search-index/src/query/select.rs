@@ -2,7 +2,7 @@
 
 use aryavarth_postings::Postings;
 use aryavarth_query::budget::BYTES_PER_WORK_UNIT;
-use aryavarth_query::query::{Node, Pattern, Proximity};
+use aryavarth_query::query::{Node, Pattern, ProximityConstraint};
 use aryavarth_query::schema::FieldNumber;
 use roaring::{MultiOps, RoaringBitmap};
 
@@ -38,27 +38,27 @@ pub(super) struct ExpandedWord<'r> {
 
 impl<'r> Reader<'r> {
     /// Returns the terms of `words` that may occur in a batch of documents from one layer.
-    pub fn terms_in<'w>(
+    pub fn candidate_terms<'w>(
         self,
         words: &'w ExpandedWord<'r>,
         documents: &[u32],
     ) -> Result<impl Iterator<Item = &'w (Postings<'r>, f64)>> {
         let terms = documents
             .first()
-            .map_or(&[][..], |it| &words.terms[self.index.layers().layer_index_of(*it)]);
+            .map_or(&[][..], |it| &words.terms[self.index.layers().layer_index_for_document(*it)]);
         self.host.spend(terms.len() / ITEMS_PER_WORK_UNIT)?;
         Ok(terms.iter().filter(|(postings, _)| postings.may_contain_any(documents)))
     }
 
     /// Returns the documents in `among` that match `node`.
-    pub fn select(self, node: &Node, among: &RoaringBitmap) -> Result<Matches<'r>> {
+    pub fn find_matches(self, node: &Node, among: &RoaringBitmap) -> Result<Matches<'r>> {
         let constant = |documents| Matches { documents, scoring: Scoring::Constant };
         let matches = match node {
             Node::All => constant(among.clone()),
             Node::And(nodes, proximity) => self.intersection(nodes, *proximity, among)?,
             Node::Or(nodes) => {
                 let parts: Vec<_> =
-                    nodes.iter().map(|it| self.select(it, among)).collect::<Result<_>>()?;
+                    nodes.iter().map(|it| self.find_matches(it, among)).collect::<Result<_>>()?;
                 let documents = parts.iter().map(|part| &part.documents).union();
                 // Give a union of constant-score conditions one constant score, because a long list
                 // of tags would otherwise make scoring expensive.
@@ -68,15 +68,15 @@ impl<'r> Reader<'r> {
                 }
             }
             Node::Not(node) => {
-                let documents = among - self.select(node, among)?.documents;
+                let documents = among - self.find_matches(node, among)?.documents;
                 Matches { documents, scoring: Scoring::Nothing }
             }
             Node::Optional(node) => {
-                let scoring = Scoring::Optional(self.select(node, among)?.into());
+                let scoring = Scoring::Optional(self.find_matches(node, among)?.into());
                 Matches { documents: among.clone(), scoring }
             }
             Node::Weighted(weight, node) => {
-                let part = self.select(node, among)?;
+                let part = self.find_matches(node, among)?;
                 let documents = part.documents.clone();
                 Matches { documents, scoring: Scoring::Weighted(*weight, part.into()) }
             }
@@ -87,7 +87,7 @@ impl<'r> Reader<'r> {
             }
             Node::Missing(field) => constant(self.lacking(*field)? & among),
             Node::Similar(to) => Matches {
-                documents: nearest::within_radius(
+                documents: nearest::find_within_radius(
                     self,
                     to,
                     &self.index.filter_by_slots(among.clone(), self.part)?,
@@ -103,7 +103,7 @@ impl<'r> Reader<'r> {
     fn intersection(
         self,
         nodes: &[Node],
-        proximity: Proximity,
+        proximity: ProximityConstraint,
         among: &RoaringBitmap,
     ) -> Result<Matches<'r>> {
         // Conditions whose cost grows with the number of candidates come last.
@@ -117,13 +117,13 @@ impl<'r> Reader<'r> {
         for (place, node) in nodes {
             parts.push((
                 place,
-                self.select(node, parts.last().map_or(among, |it| &it.1.documents))?,
+                self.find_matches(node, parts.last().map_or(among, |it| &it.1.documents))?,
             ));
         }
         let mut documents = parts.last().map_or(among, |(_, part)| &part.documents).clone();
         parts.sort_by_key(|(place, _)| *place);
         let parts = Vec::from_iter(parts.into_iter().map(|(_, part)| part));
-        if proximity != Proximity::ANY {
+        if proximity != ProximityConstraint::ANY {
             documents = self.filter_by_proximity(documents, &parts, proximity)?;
         }
         Ok(Matches { documents, scoring: Scoring::And(parts) })
@@ -136,9 +136,9 @@ impl<'r> Reader<'r> {
         among: &RoaringBitmap,
     ) -> Result<Matches<'r>> {
         let is_text = fields.iter().any(|field| self.index.schema().fields[*field].is_text());
-        let mut found = Vec::from_iter(self.index.layers().oldest_first().map(Collector::new));
+        let mut found = Vec::from_iter(self.index.layers().iter_oldest_first().map(Collector::new));
         let mut terms = vec![Vec::new(); found.len()];
-        self.expand(fields, pattern, |layer, postings, weight| {
+        self.expand_pattern(fields, pattern, |layer, postings, weight| {
             found[layer].add(&postings, self.host)?;
             terms[layer].extend(is_text.then_some((postings, weight)));
             Ok(())
@@ -156,8 +156,9 @@ impl<'r> Reader<'r> {
 
     fn lacking(self, field: FieldNumber) -> Result<RoaringBitmap> {
         let mut documents = RoaringBitmap::new();
-        for layer in self.index.layers().oldest_first() {
-            let Some(postings) = layer.find(&TermNamespace::new(TermKind::Missing, field).0)?
+        for layer in self.index.layers().iter_oldest_first() {
+            let Some(postings) =
+                layer.find_postings(&TermNamespace::new(TermKind::Missing, field).0)?
             else {
                 continue;
             };

@@ -39,7 +39,7 @@ impl Edges {
     }
 
     #[inline]
-    pub fn targets_of(&self, node: u32) -> impl ExactSizeIterator<Item = u32> {
+    pub fn out_neighbors(&self, node: u32) -> impl ExactSizeIterator<Item = u32> {
         let row = self.lists.row(node);
         row[1..][..row[0].load(Relaxed) as usize].iter().map(|target| target.load(Relaxed))
     }
@@ -49,7 +49,7 @@ impl Edges {
     }
 
     pub fn replace(&self, node: u32, targets: &[u32]) {
-        for target in self.targets_of(node) {
+        for target in self.out_neighbors(node) {
             self.count(target, -1);
         }
         self.lists[node].store(0, Relaxed);
@@ -68,7 +68,7 @@ impl Edges {
         row[0].store(length, Relaxed);
     }
 
-    pub fn take_weakly_linked(&self) -> Vec<u32> {
+    pub fn take_weakly_linked_nodes(&self) -> Vec<u32> {
         std::mem::take(&mut self.weak.lock().unwrap_or_else(PoisonError::into_inner))
     }
 

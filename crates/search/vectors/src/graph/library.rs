@@ -22,7 +22,7 @@ use crate::code::Query;
 
 /// Polls a `diskann` future to completion, or returns `None` if it is cancelled. The future never
 /// waits for anything, and yields only to allow cancellation.
-pub(super) fn run<T>(
+pub(super) fn poll_to_completion<T>(
     future: impl Future<Output = T>,
     is_cancelled: &dyn Fn() -> bool,
 ) -> Option<T> {
@@ -39,7 +39,7 @@ pub(super) fn run<T>(
 /// Runs a `diskann` operation that modifies the graph. It cannot fail, because `diskann` only
 /// propagates errors from the infallible accessors in this file.
 pub(super) fn run_graph_update<T>(future: impl Future<Output = ANNResult<T>>) {
-    let outcome = run(future, &|| false);
+    let outcome = poll_to_completion(future, &|| false);
     debug_assert!(matches!(outcome, Some(Ok(_))));
 }
 
@@ -106,11 +106,11 @@ impl Delete for Store {
 }
 
 /// The target of a graph search: either a node that is being linked, or a client's query vector.
-pub(super) trait Target: Copy + Send + Sync {
+pub(super) trait SearchTarget: Copy + Send + Sync {
     fn distance(self, store: &Store, node: u32) -> f32;
 }
 
-impl Target for u32 {
+impl SearchTarget for u32 {
     #[inline]
     fn distance(self, store: &Store, node: u32) -> f32 {
         // Charge one extra comparison for the CPU cache miss. Unlike the vectors that pruning
@@ -120,10 +120,10 @@ impl Target for u32 {
     }
 }
 
-impl Target for &Query {
+impl SearchTarget for &Query {
     #[inline]
     fn distance(self, store: &Store, node: u32) -> f32 {
-        self.estimate_distance(store.nodes.code(node))
+        self.estimate_distance(store.nodes.quantized_vector(node))
     }
 }
 
@@ -150,7 +150,7 @@ impl<T> HasId for GraphTraversal<'_, T> {
     type Id = u32;
 }
 
-impl<T: Target> SearchAccessor for GraphTraversal<'_, T> {
+impl<T: SearchTarget> SearchAccessor for GraphTraversal<'_, T> {
     async fn starting_points(&self) -> ANNResult<Vec<u32>> {
         Ok(self.store.entries.clone())
     }
@@ -180,11 +180,11 @@ impl<T: Target> SearchAccessor for GraphTraversal<'_, T> {
         let store = self.store;
         self.unvisited.clear();
         for node in beam {
-            let targets = store.edges.targets_of(node);
+            let targets = store.edges.out_neighbors(node);
             self.unvisited
                 .extend(targets.filter(|to| is_new.eval_mut(to) && store.is_traversable(*to)));
         }
-        store.nodes.preload(&self.unvisited);
+        store.nodes.prefetch(&self.unvisited);
         for &node in &self.unvisited {
             found(node, self.target.distance(store, node));
         }
@@ -208,7 +208,7 @@ impl HasId for GraphEditor<'_> {
 impl NeighborAccessor for GraphEditor<'_> {
     async fn get_neighbors(&mut self, node: u32, list: &mut AdjacencyList<u32>) -> ANNResult<()> {
         self.0.record_comparisons(3);
-        let targets = self.0.edges.targets_of(node);
+        let targets = self.0.edges.out_neighbors(node);
         let length = targets.len();
         let mut slots = list.resize(length);
         slots.iter_mut().zip(targets).for_each(|(slot, target)| *slot = target);
@@ -271,15 +271,15 @@ impl PruneAccessor for GraphEditor<'_> {
     where
         I: ExactSizeIterator<Item = u32> + Clone + Send + Sync,
     {
-        nodes.for_each(|node| self.0.nodes.preload(&[node]));
+        nodes.for_each(|node| self.0.nodes.prefetch(&[node]));
         Ok((*self, *self))
     }
 }
 
 #[derive(Clone, Copy)]
-pub(super) struct Strategy;
+pub(super) struct DiskAnnStrategy;
 
-impl<'a, T: Target> SearchStrategy<'a, Store, T> for Strategy {
+impl<'a, T: SearchTarget> SearchStrategy<'a, Store, T> for DiskAnnStrategy {
     type SearchAccessor = GraphTraversal<'a, T>;
     type SearchAccessorError = Infallible;
 
@@ -293,7 +293,7 @@ impl<'a, T: Target> SearchStrategy<'a, Store, T> for Strategy {
     }
 }
 
-impl PruneStrategy<Store> for Strategy {
+impl PruneStrategy<Store> for DiskAnnStrategy {
     type PruneAccessor<'a> = GraphEditor<'a>;
     type PruneAccessorError = Infallible;
 
@@ -307,10 +307,10 @@ impl PruneStrategy<Store> for Strategy {
     }
 }
 
-impl<'a> InsertStrategy<'a, Store, u32> for Strategy {
+impl<'a> InsertStrategy<'a, Store, u32> for DiskAnnStrategy {
     type SearchAccessor = GraphTraversal<'a, u32>;
     type SearchAccessorError = Infallible;
-    type PruneStrategy = Strategy;
+    type PruneStrategy = DiskAnnStrategy;
 
     fn insert_search_accessor(
         &'a self,
@@ -321,26 +321,26 @@ impl<'a> InsertStrategy<'a, Store, u32> for Strategy {
         Ok(GraphTraversal::new(store, node))
     }
 
-    fn prune_strategy(&self) -> Strategy {
-        Strategy
+    fn prune_strategy(&self) -> DiskAnnStrategy {
+        DiskAnnStrategy
     }
 }
 
-impl InplaceDeleteStrategy<Store> for Strategy {
+impl InplaceDeleteStrategy<Store> for DiskAnnStrategy {
     type DeleteElement<'a> = u32;
     type DeleteElementGuard = u32;
     type DeleteElementError = Infallible;
-    type PruneStrategy = Strategy;
+    type PruneStrategy = DiskAnnStrategy;
     type DeleteSearchAccessor<'a> = GraphTraversal<'a, u32>;
     type SearchPostProcessor = CopyIds;
-    type SearchStrategy = Strategy;
+    type SearchStrategy = DiskAnnStrategy;
 
-    fn prune_strategy(&self) -> Strategy {
-        Strategy
+    fn prune_strategy(&self) -> DiskAnnStrategy {
+        DiskAnnStrategy
     }
 
-    fn search_strategy(&self) -> Strategy {
-        Strategy
+    fn search_strategy(&self) -> DiskAnnStrategy {
+        DiskAnnStrategy
     }
 
     fn search_post_processor(&self) -> CopyIds {
@@ -359,11 +359,11 @@ impl InplaceDeleteStrategy<Store> for Strategy {
 
 #[cfg(test)]
 mod tests {
-    use super::{pause, run};
+    use super::{pause, poll_to_completion};
 
     #[test]
     fn a_paused_future_resumes_unless_it_is_cancelled() {
-        assert_eq!(run(pause(), &|| false), Some(()));
-        assert_eq!(run(pause(), &|| true), None);
+        assert_eq!(poll_to_completion(pause(), &|| false), Some(()));
+        assert_eq!(poll_to_completion(pause(), &|| true), None);
     }
 }

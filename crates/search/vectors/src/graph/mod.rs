@@ -21,7 +21,7 @@ use crate::GraphOptions;
 use crate::code::Quantizer;
 use crate::nodes::Nodes;
 use store::{GraphNodeState, Store};
-use work::Sweep;
+use work::DeletionSweep;
 
 pub(crate) struct Graph {
     library: DiskANNIndex<Store>,
@@ -35,7 +35,7 @@ pub(crate) struct Graph {
     detached: RoaringBitmap,
     /// Linked nodes that have no incoming edge, and that every search must therefore scan directly.
     orphans: RoaringBitmap,
-    sweep: Option<Sweep>,
+    sweep: Option<DeletionSweep>,
     /// The sorted `(fingerprint, node)` pairs of the saved graph. `None` once loading has finished.
     claims: Option<Vec<(u64, u32)>>,
     changes: u64,
@@ -81,7 +81,7 @@ impl Graph {
         &mut self.store_mut().nodes
     }
 
-    pub fn unlinked_count(&self) -> usize {
+    pub fn unlinked_node_count(&self) -> usize {
         self.unlinked.len() as usize
     }
 
@@ -100,7 +100,7 @@ impl Graph {
     /// Returns the node for a new vector, reusing the saved node with the same fingerprint if there
     /// is one. The caller must store the code.
     pub fn add(&mut self, fingerprint: u64) -> u32 {
-        if let Some(node) = self.saved_node(fingerprint) {
+        if let Some(node) = self.find_saved_node(fingerprint) {
             self.store_mut().states[node] = GraphNodeState::Linked;
             self.passable.insert(node);
             return node;
@@ -132,12 +132,12 @@ impl Graph {
 #[cfg(test)]
 impl Graph {
     /// Asserts that the node states, bitmaps and incoming edge counts are consistent.
-    pub fn check(&self) {
+    pub fn assert_invariants(&self) {
         let store = self.store();
         let mut incoming = vec![0; store.nodes.slot_count() as usize];
         for node in 0..store.nodes.slot_count() {
-            let targets: RoaringBitmap = store.edges.targets_of(node).collect();
-            assert_eq!(targets.len() as usize, store.edges.targets_of(node).len());
+            let targets: RoaringBitmap = store.edges.out_neighbors(node).collect();
+            assert_eq!(targets.len() as usize, store.edges.out_neighbors(node).len());
             assert!(!targets.contains(node));
             targets.iter().for_each(|target| incoming[target as usize] += 1);
         }
@@ -158,19 +158,19 @@ impl Graph {
                 matches!(state, GraphNodeState::Linked | GraphNodeState::Unlinked)
             );
             if matches!(state, GraphNodeState::Free | GraphNodeState::Unlinked) {
-                assert_eq!((incoming, store.edges.targets_of(node).len()), (0, 0));
+                assert_eq!((incoming, store.edges.out_neighbors(node).len()), (0, 0));
             }
         }
         assert!(store.entries.iter().all(|&node| store.is_traversable(node)));
     }
 
     /// Returns the number of linked nodes that cannot be reached from the first entry point.
-    pub fn unreachable_count(&self) -> u64 {
+    pub fn unreachable_node_count(&self) -> u64 {
         let mut unseen = self.passable.clone();
         let mut stack = self.store().entries[..1].to_vec();
         while let Some(node) = stack.pop() {
             if unseen.remove(node) {
-                stack.extend(self.store().edges.targets_of(node));
+                stack.extend(self.store().edges.out_neighbors(node));
             }
         }
         (unseen - &self.removed).len()

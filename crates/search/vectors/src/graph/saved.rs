@@ -11,7 +11,7 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_64_with_seed};
 
 use super::Graph;
 use super::store::GraphNodeState;
-use super::work::Sweep;
+use super::work::DeletionSweep;
 
 const VERSION: usize = 1;
 const MIN_NODE_BYTES: usize = 9;
@@ -44,7 +44,8 @@ impl Graph {
         write(&count.to_le_bytes())?;
         let mut targets = Vec::new();
         for node in (0..store.nodes.slot_count()).filter(|&node| numbers[node as usize].is_some()) {
-            let saved = store.edges.targets_of(node).filter_map(|target| numbers[target as usize]);
+            let saved =
+                store.edges.out_neighbors(node).filter_map(|target| numbers[target as usize]);
             targets.splice(.., saved.map(u32::to_le_bytes));
             write(&store.nodes.fingerprints[node].to_le_bytes())?;
             write(&[targets.len() as u8])?;
@@ -86,13 +87,13 @@ impl Graph {
                 store.edges.append(node, &[target]);
             }
         }
-        store.edges.take_weakly_linked();
+        store.edges.take_weakly_linked_nodes();
         claims.sort_unstable();
         self.claims = Some(claims);
         bytes.is_empty().then_some(())
     }
 
-    pub(super) fn saved_node(&self, fingerprint: u64) -> Option<u32> {
+    pub(super) fn find_saved_node(&self, fingerprint: u64) -> Option<u32> {
         let claims = self.claims.as_ref()?;
         let start = claims.partition_point(|claim| claim.0 < fingerprint);
         let equal = claims[start..].iter().take_while(|claim| claim.0 == fingerprint);
@@ -101,7 +102,7 @@ impl Graph {
             .find(|&node| self.store().states[node] == GraphNodeState::Unclaimed)
     }
 
-    pub fn end_loading(&mut self) {
+    pub fn finish_loading(&mut self) {
         let Some(claims) = self.claims.take() else { return };
         let saved = 0..claims.len() as u32;
         let store = &self.library.data_provider;
@@ -113,7 +114,7 @@ impl Graph {
         let is_linked = |&node: &u32| store.states[node] == GraphNodeState::Linked;
         self.orphans =
             saved.filter(is_linked).filter(|&node| store.edges.in_degree(node) == 0).collect();
-        self.sweep = (!unclaimed.is_empty()).then(|| Sweep::for_unclaimed_nodes(unclaimed));
+        self.sweep = (!unclaimed.is_empty()).then(|| DeletionSweep::for_orphaned_nodes(unclaimed));
         self.choose_entry_points();
     }
 

@@ -7,7 +7,7 @@ use diskann::neighbor::Neighbor;
 use diskann::provider::DefaultContext;
 
 use super::Graph;
-use super::library::{Strategy, run};
+use super::library::{DiskAnnStrategy, poll_to_completion};
 use crate::VectorError;
 use crate::shortlist::{CandidateSet, SearchGoal};
 
@@ -69,9 +69,16 @@ impl Graph {
             let mut found = Vec::with_capacity(length);
             let query = shortlist.query;
             let context = &DefaultContext;
-            let search =
-                self.library.search_with(knn, &Strategy, CopyIds, context, query, &mut found);
-            let outcome = run(search, probe.is_cancelled).ok_or(VectorError::Cancelled)?;
+            let search = self.library.search_with(
+                knn,
+                &DiskAnnStrategy,
+                CopyIds,
+                context,
+                query,
+                &mut found,
+            );
+            let outcome =
+                poll_to_completion(search, probe.is_cancelled).ok_or(VectorError::Cancelled)?;
             if outcome.is_err() || found.len() < length {
                 break;
             }
@@ -80,8 +87,8 @@ impl Graph {
                 SearchGoal::Within { radius, epsilon } => {
                     // The farther half of the list must be outside the radius, or the search may
                     // have missed nodes inside it.
-                    let middle = self.nodes().code(*found[length / 2].id());
-                    query.coarse_bounds(middle).at_least > radius + radius.abs() * epsilon
+                    let middle = self.nodes().quantized_vector(*found[length / 2].id());
+                    query.coarse_distance_bounds(middle).at_least > radius + radius.abs() * epsilon
                 }
             };
             if is_enough {
@@ -96,7 +103,7 @@ impl Graph {
         let mut documents = roaring::RoaringBitmap::new();
         let mut firsts = found.iter().enumerate().filter(|(_, found)| {
             shortlist
-                .filtered_document(*found.id())
+                .document_if_allowed(*found.id())
                 .is_some_and(|document| documents.insert(document))
         });
         let Some((place, kth)) = firsts.nth(k - 1) else { return false };
@@ -108,7 +115,8 @@ impl Graph {
         // The search may have stopped too early if its candidate list filled up with
         // near-duplicates. Check for vectors that differ by less than the typical quantization
         // error.
-        let bounds = shortlist.query.coarse_bounds(self.nodes().code(*kth.id()));
+        let bounds =
+            shortlist.query.coarse_distance_bounds(self.nodes().quantized_vector(*kth.id()));
         let dimensions = self.nodes().coder.dimensions as f32;
         let error = (bounds.at_most - bounds.at_least) / dimensions.sqrt();
         let middle = found[found.len() / 2].distance();

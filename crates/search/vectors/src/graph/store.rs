@@ -65,8 +65,10 @@ impl Store {
     #[inline]
     pub fn construction_distance(&self, a: u32, b: u32) -> f32 {
         self.record_comparisons(1);
-        let separation =
-            self.nodes.coder.construction_distance(self.nodes.code(a), self.nodes.code(b));
+        let separation = self
+            .nodes
+            .coder
+            .construction_distance(self.nodes.quantized_vector(a), self.nodes.quantized_vector(b));
         // Give identical vectors a tiny artificial distance based on their node numbers. With a
         // distance of zero, pruning would keep only one of them and disconnect the rest.
         separation.unwrap_or_else(|| (a.abs_diff(b) as f32).powi(2) * f32::MIN_POSITIVE)

@@ -7,7 +7,7 @@ use roaring::RoaringBitmap;
 
 use super::Graph;
 use super::edges::MIN_INCOMING;
-use super::library::{Strategy, run_graph_update};
+use super::library::{DiskAnnStrategy, run_graph_update};
 use super::store::GraphNodeState;
 
 /// Number of entry points at which searches start. They are ordinary nodes, sampled evenly from the
@@ -27,7 +27,7 @@ const MIN_OUTGOING: usize = 4;
 
 /// An incremental pass over the graph that drops all edges to the `doomed` nodes and then frees
 /// them.
-pub(super) struct Sweep {
+pub(super) struct DeletionSweep {
     doomed: RoaringBitmap,
     next: u32,
     /// The number of `doomed` nodes that came from a saved graph but whose vectors were never
@@ -35,29 +35,29 @@ pub(super) struct Sweep {
     pub holes: u64,
 }
 
-impl Sweep {
-    pub fn for_unclaimed_nodes(doomed: RoaringBitmap) -> Sweep {
-        Sweep { holes: doomed.len(), doomed, next: 0 }
+impl DeletionSweep {
+    pub fn for_orphaned_nodes(doomed: RoaringBitmap) -> DeletionSweep {
+        DeletionSweep { holes: doomed.len(), doomed, next: 0 }
     }
 }
 
 impl Graph {
-    pub fn has_work(&self) -> bool {
+    pub fn needs_maintenance(&self) -> bool {
         let has_nodes = !self.unlinked.is_empty() || !self.removed.is_empty();
         self.claims.is_none()
             && (has_nodes || self.sweep.is_some() || self.is_sweep_due() || self.is_abandoned())
     }
 
-    pub fn needs_reclaim(&self) -> bool {
+    pub fn should_reclaim_memory(&self) -> bool {
         let nodes = self.nodes();
         let dead = nodes.slot_count() as usize - nodes.vector_count();
-        nodes.free_slots() == 0
+        nodes.free_slot_count() == 0
             && dead >= FEWEST_DEAD.max(nodes.vector_count() / DEAD_RATIO)
-            && self.has_work()
+            && self.needs_maintenance()
     }
 
     pub fn run_maintenance_step(&mut self) {
-        if !self.has_work() {
+        if !self.needs_maintenance() {
             return;
         }
         if self.is_abandoned() {
@@ -71,7 +71,7 @@ impl Graph {
         let mut budget = self.nodes().coder.comparisons_per_millisecond();
         for step in steps.into_iter().cycle().skip(self.turn).take(steps.len()) {
             while budget > 0 && step(self) {
-                for node in self.store().edges.take_weakly_linked() {
+                for node in self.store().edges.take_weakly_linked_nodes() {
                     self.strengthen(node);
                 }
                 budget = budget.saturating_sub(4 + self.store_mut().take_comparison_count());
@@ -114,7 +114,7 @@ impl Graph {
             self.choose_entry_points();
         }
         self.store_mut().states[node] = GraphNodeState::Linked;
-        run_graph_update(self.library.insert(&Strategy, &DefaultContext, &node, node));
+        run_graph_update(self.library.insert(&DiskAnnStrategy, &DefaultContext, &node, node));
         self.strengthen(node);
         self.changes += 1;
     }
@@ -130,7 +130,7 @@ impl Graph {
         } else {
             let method = InplaceDeleteMethod::TwoHopAndOneHop;
             run_graph_update(self.library.inplace_delete(
-                Strategy,
+                DiskAnnStrategy,
                 &DefaultContext,
                 &node,
                 REPLACEMENTS,
@@ -147,7 +147,7 @@ impl Graph {
     fn sweep_next(&mut self) -> bool {
         if self.sweep.is_none() && self.is_sweep_due() {
             let doomed = std::mem::take(&mut self.detached);
-            self.sweep = Some(Sweep { doomed, next: 0, holes: 0 });
+            self.sweep = Some(DeletionSweep { doomed, next: 0, holes: 0 });
         }
         let Some(sweep) = &mut self.sweep else { return false };
         let store = &mut self.library.data_provider;
@@ -175,12 +175,16 @@ impl Graph {
 
     fn drop_dead_edges(&mut self, node: u32) {
         let store = self.store();
-        let targets = || store.edges.targets_of(node);
+        let targets = || store.edges.out_neighbors(node);
         if !store.is_traversable(node) || targets().all(|target| store.is_traversable(target)) {
             return;
         }
         if targets().any(|target| store.states[target] == GraphNodeState::Unclaimed) {
-            run_graph_update(self.library.consolidate_vector(&Strategy, &DefaultContext, node));
+            run_graph_update(self.library.consolidate_vector(
+                &DiskAnnStrategy,
+                &DefaultContext,
+                node,
+            ));
         } else {
             let alive: Vec<u32> =
                 targets().filter(|&target| store.is_traversable(target)).collect();
@@ -190,7 +194,7 @@ impl Graph {
         self.changes += 1;
         let store = self.store();
         if store.states[node] == GraphNodeState::Linked
-            && store.edges.targets_of(node).len() < MIN_OUTGOING
+            && store.edges.out_neighbors(node).len() < MIN_OUTGOING
         {
             self.link(node);
         }
@@ -204,12 +208,13 @@ impl Graph {
             return;
         }
         let edges = &store.edges;
-        for source in edges.targets_of(node).take_while(|_| edges.in_degree(node) < MIN_INCOMING) {
+        for source in edges.out_neighbors(node).take_while(|_| edges.in_degree(node) < MIN_INCOMING)
+        {
             store.record_comparisons(2);
-            let has_room = edges.targets_of(source).len() < edges.max_degree;
+            let has_room = edges.out_neighbors(source).len() < edges.max_degree;
             if has_room
                 && store.is_traversable(source)
-                && edges.targets_of(source).all(|to| to != node)
+                && edges.out_neighbors(source).all(|to| to != node)
             {
                 edges.append(source, &[node]);
             }

@@ -26,7 +26,7 @@ impl ClientEviction {
     /// bytes, and returns them. Returns an empty list if another thread is already evicting.
     pub fn choose_victims(&self, clients: &Clients, limit: usize) -> Vec<Arc<Client>> {
         let Some(mut resting_until) = self.resting_until.try_lock() else { return Vec::new() };
-        let now = clock::monotonic();
+        let now = clock::monotonic_now();
         if now < *resting_until {
             return Vec::new();
         }

@@ -32,14 +32,14 @@ pub enum PushContent {
     /// A line of `MONITOR` output, without the leading `+`.
     Line(Arc<[u8]>),
     /// Pub/Sub messages without a recipient list. The worker looks up the subscribers itself.
-    Unaddressed(Arc<UnaddressedMessages>),
+    Unaddressed(Arc<BroadcastMessages>),
 }
 
 /// Pub/Sub messages that are broadcast to all workers without a recipient list. Each worker
 /// resolves the recipients one message at a time, so memory use does not grow with the number of
 /// subscriptions.
 #[derive(Debug)]
-pub struct UnaddressedMessages {
+pub struct BroadcastMessages {
     /// Alternating channel names and payloads.
     pub words: OwnedRequest,
     /// Sequence number of the newest subscription that should receive these messages.
@@ -73,7 +73,7 @@ impl PushContent {
 
     /// Returns whether a client with this subscription state and protocol should still receive the
     /// message.
-    pub fn is_wanted_by(&self, receiver: Option<&PushState>, protocol: Protocol) -> bool {
+    pub fn should_deliver_to(&self, receiver: Option<&PushState>, protocol: Protocol) -> bool {
         match self {
             PushContent::Message { kind, name, .. } => {
                 receiver.is_some_and(|it| it.subscriptions.contains(*kind, name))
@@ -103,7 +103,7 @@ pub fn encode_bulk_strings(words: &[&[u8]]) -> Arc<[u8]> {
 pub fn encode_bulk_array(words: &[&[u8]]) -> Arc<[u8]> {
     let mut bytes = Vec::new();
     let mut reply = Reply::new(&mut bytes, Protocol::Two);
-    reply.array(words.len());
+    reply.array_header(words.len());
     words.iter().for_each(|word| reply.bulk(word));
     bytes.into()
 }

@@ -28,7 +28,7 @@ const SHUTDOWN_CHECK: u64 = 20;
 impl ClientPause {
     /// Begins a pause, or extends the current one.
     pub fn begin(&self, which: PauseMode, span: Duration) {
-        let until = (clock::monotonic() + span).as_millis() as u64;
+        let until = (clock::monotonic_now() + span).as_millis() as u64;
         match which {
             PauseMode::All => self.all.fetch_max(until, Ordering::AcqRel),
             PauseMode::Writes => self.writes.fetch_max(until, Ordering::AcqRel),
@@ -40,11 +40,11 @@ impl ClientPause {
         self.writes.store(0, Ordering::Release);
     }
 
-    pub fn begin_for_shutdown(&self) {
+    pub fn begin_shutdown_pause(&self) {
         self.is_stopping.store(true, Ordering::Release);
     }
 
-    pub fn end_for_shutdown(&self) {
+    pub fn end_shutdown_pause(&self) {
         self.is_stopping.store(false, Ordering::Release);
     }
 
@@ -68,7 +68,7 @@ impl ClientPause {
     fn end_for(&self, may_write: impl FnOnce() -> bool) -> Option<Duration> {
         let all = self.all.load(Ordering::Relaxed);
         let writes = self.writes.load(Ordering::Relaxed);
-        let now = clock::monotonic().as_millis() as u64;
+        let now = clock::monotonic_now().as_millis() as u64;
         let stop = if self.is_stopping.load(Ordering::Relaxed) { now + SHUTDOWN_CHECK } else { 0 };
         let until = if may_write() { all.max(writes).max(stop) } else { all };
         (until > now).then(|| Duration::from_millis(until))

@@ -27,16 +27,16 @@ impl BufferSizes {
 /// A ring buffer that holds the peak buffer sizes for each of the last few seconds of monotonic
 /// time.
 #[derive(Debug, Default)]
-pub(super) struct RecentBuffers([(u64, BufferSizes); SECONDS]);
+pub(super) struct BufferSizeHistory([(u64, BufferSizes); SECONDS]);
 
-impl RecentBuffers {
+impl BufferSizeHistory {
     pub fn record(&mut self, now: Duration, sizes: BufferSizes) {
         let second = now.as_secs();
         let slot = &mut self.0[(second % SECONDS as u64) as usize];
         *slot = (second, if slot.0 == second { slot.1.max(sizes) } else { sizes });
     }
 
-    pub fn largest(&self, now: Duration) -> BufferSizes {
+    pub fn peak_sizes(&self, now: Duration) -> BufferSizes {
         let recent = self.0.iter().filter(|(second, _)| second + SECONDS as u64 > now.as_secs());
         recent.map(|(_, sizes)| *sizes).fold(BufferSizes::default(), BufferSizes::max)
     }
@@ -49,12 +49,12 @@ mod tests {
     #[test]
     fn a_size_is_forgotten_after_eight_seconds() {
         let at = Duration::from_secs;
-        let mut recent = RecentBuffers::default();
+        let mut recent = BufferSizeHistory::default();
         recent.record(at(100), BufferSizes { input: 9, output: 1 });
         recent.record(at(100), BufferSizes::default());
         recent.record(at(103), BufferSizes { input: 2, output: 5 });
-        assert_eq!(recent.largest(at(107)), BufferSizes { input: 9, output: 5 });
-        assert_eq!(recent.largest(at(108)), BufferSizes { input: 2, output: 5 });
-        assert_eq!(recent.largest(at(111)), BufferSizes::default());
+        assert_eq!(recent.peak_sizes(at(107)), BufferSizes { input: 9, output: 5 });
+        assert_eq!(recent.peak_sizes(at(108)), BufferSizes { input: 2, output: 5 });
+        assert_eq!(recent.peak_sizes(at(111)), BufferSizes::default());
     }
 }

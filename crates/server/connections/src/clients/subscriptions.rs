@@ -70,7 +70,7 @@ impl PushState {
     }
 
     /// Creates the state for a session that reads on behalf of a client with key tracking enabled.
-    pub(crate) fn only_tracking(mode: TrackingMode) -> Box<PushState> {
+    pub(crate) fn with_tracking_only(mode: TrackingMode) -> Box<PushState> {
         Box::new(PushState { tracking: Some(mode), ..PushState::default() })
     }
 }
@@ -136,7 +136,7 @@ impl Subscriptions {
 
     /// Returns the subscription count to report in a subscribe or unsubscribe confirmation.
     /// Channels and patterns are counted together, and shard channels separately.
-    pub fn confirmation_count(&self, kind: SubscriptionKind) -> usize {
+    pub fn reported_subscription_count(&self, kind: SubscriptionKind) -> usize {
         match kind {
             SubscriptionKind::Channel | SubscriptionKind::Pattern => {
                 self.len(SubscriptionKind::Channel) + self.len(SubscriptionKind::Pattern)
@@ -196,7 +196,7 @@ mod tests {
             assert!(subscriptions.add(kind, b"a").is_none());
         }
         assert_eq!(
-            SubscriptionKind::ALL.map(|kind| subscriptions.confirmation_count(kind)),
+            SubscriptionKind::ALL.map(|kind| subscriptions.reported_subscription_count(kind)),
             [2, 2, 1]
         );
         assert_eq!(subscriptions.memory, 3 * (1 + OVERHEAD) + glob::estimated_memory(b"a"));

@@ -20,7 +20,7 @@ use crate::stats::PendingCommandStats;
 
 /// The initial state of a session that executes requests from another node.
 #[derive(Default)]
-pub struct PeerCallState {
+pub struct PeerSessionState {
     /// Restricts which keys are visible to commands that operate on the whole keyspace.
     pub scope: Option<Box<KeyScope>>,
     /// ID of the `WATCH` state that an earlier call saved and that this session resumes.
@@ -43,14 +43,14 @@ pub enum WorkerMessage {
         login: Option<Login>,
         protocol: Protocol,
         database: Database,
-        state: PeerCallState,
+        state: PeerSessionState,
     },
     /// Hands over a connection tunneled by a follower, along with its encoded session state.
     Tunnel(Tunnel, Vec<u8>),
     /// The tunnels of these clients have become readable or writable.
     TunnelsReady(Vec<ClientId>),
     /// A client's background job or blocked command has finished.
-    Done(JobDone),
+    Done(JobCompletion),
     /// The records that these clients were waiting for have been read from disk into memory.
     Fetched(Vec<ClientId>),
     /// Asks the worker to reply to a client that was unblocked by `CLIENT UNBLOCK`.
@@ -71,7 +71,7 @@ pub enum WorkerMessage {
     Stop,
 }
 
-pub struct JobDone {
+pub struct JobCompletion {
     pub client: ClientId,
     /// The job's reply, encoded as RESP.
     pub reply: Vec<u8>,
@@ -131,7 +131,7 @@ impl WorkerHandle {
     /// Signals that batches have completed, waking the worker if it is waiting for any.
     #[inline]
     pub fn notify_batches_completed(&self) {
-        // This pairs with the fence in `wake_on_completion`: either the worker sees the completed
+        // This pairs with the fence in `request_completion_wakeup`: either the worker sees the completed
         // batches, or this thread sees that the worker is waiting.
         fence(Ordering::SeqCst);
         if self.wakes_on_completion.swap(false, Ordering::AcqRel) {
@@ -142,7 +142,7 @@ impl WorkerHandle {
     /// Requests a wakeup when a batch completes. To avoid a lost wakeup, the worker must check for
     /// completed batches after this call.
     #[inline]
-    pub fn wake_on_completion(&self) {
+    pub fn request_completion_wakeup(&self) {
         self.wakes_on_completion.store(true, Ordering::Release);
         fence(Ordering::SeqCst);
     }

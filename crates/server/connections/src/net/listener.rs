@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_settings::{Config, OnUnavailable};
+use aryavarth_settings::{BindFailurePolicy, Config};
 use mio::event::Source;
 use mio::net::{TcpListener, TcpStream, UnixListener};
 use mio::{Interest, Registry, Token};
@@ -68,10 +68,10 @@ impl Listener {
         let mut listeners = Vec::new();
         for bind in config.bind.iter().filter(|_| port != 0) {
             let address = SocketAddr::new(bind.address, port);
-            match Listener::tcp(address, config.tcp_backlog, encryption.clone()) {
+            match Listener::bind_tcp(address, config.tcp_backlog, encryption.clone()) {
                 Ok(listener) => listeners.push(listener),
                 Err(error)
-                    if bind.absence == OnUnavailable::Skipped
+                    if bind.absence == BindFailurePolicy::Skipped
                         && error.kind() == io::ErrorKind::AddrNotAvailable => {}
                 Err(source) => return Err(ListenError { address, source }),
             }
@@ -79,7 +79,11 @@ impl Listener {
         Ok(listeners)
     }
 
-    pub fn tcp(address: SocketAddr, backlog: u32, encryption: Encryption) -> io::Result<Listener> {
+    pub fn bind_tcp(
+        address: SocketAddr,
+        backlog: u32,
+        encryption: Encryption,
+    ) -> io::Result<Listener> {
         let socket =
             RawSocket::new(Domain::for_address(address), Type::STREAM, Some(Protocol::TCP))?;
         if address.is_ipv6() {
@@ -94,7 +98,7 @@ impl Listener {
 
     /// Listens on a Unix socket at `path`, replacing a stale socket file if there is one. `mode`
     /// and `group` are applied before any client can connect.
-    pub fn unix(
+    pub fn bind_unix(
         path: &Path,
         mode: Option<u32>,
         group: Option<&str>,
@@ -242,7 +246,7 @@ mod tests {
     /// configured on its socket.
     fn probed_after(keepalive: Option<Duration>) -> Option<Duration> {
         let address = "127.0.0.1:0".parse().unwrap();
-        let mut listener = Listener::tcp(address, 8, Encryption::None).unwrap();
+        let mut listener = Listener::bind_tcp(address, 8, Encryption::None).unwrap();
         let _peer = Peer::connect(("127.0.0.1", listener.port().unwrap())).unwrap();
         let (socket, _) = listener.accept(keepalive).unwrap().unwrap();
         let Socket::Tcp(stream) = &socket else { panic!("no TCP") };
@@ -265,8 +269,8 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("socket");
         for mode in [0o600, 0o770, 0o777] {
-            let listener = Listener::unix(&path, Some(mode), None, 8).unwrap();
-            assert!(Listener::unix(&path, None, None, 8).is_err(), "somebody listens there");
+            let listener = Listener::bind_unix(&path, Some(mode), None, 8).unwrap();
+            assert!(Listener::bind_unix(&path, None, None, 8).is_err(), "somebody listens there");
             let found = std::fs::metadata(&path).unwrap().permissions().mode();
             assert_eq!(found & 0o777, mode);
             drop(listener);

@@ -25,11 +25,11 @@ mod wire;
 pub(crate) mod workers;
 
 pub use cold_reads::ColdReadDetector;
-pub use handle::{JobDone, WorkerHandle, WorkerMessage};
+pub use handle::{JobCompletion, WorkerHandle, WorkerMessage};
 pub use output::OutputBuffer;
 pub use peer_requests::{PeerReplies, PeerRequests};
 pub use socket::has_peer_closed;
-pub use transfer::{ChunkReceiver, NextChunk};
+pub use transfer::{ChunkPollResult, ChunkReceiver};
 pub use workers::Workers;
 #[cfg(feature = "simulated-cluster")]
 pub use {socket::Socket, wire::SimulatedClientSocket, wire::SimulatedSocket};

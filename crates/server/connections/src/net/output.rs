@@ -185,7 +185,7 @@ impl OutputBuffer {
 
     /// Returns whether any reply is waiting for a batch or any of the client's messages is waiting
     /// to be published.
-    pub fn has_unreleased(&self) -> bool {
+    pub fn has_held_output(&self) -> bool {
         self.is_awaiting_commit() || !self.publications.is_empty()
     }
 
@@ -241,13 +241,13 @@ impl OutputBuffer {
     /// log if its reply is delayed. `was_slow` indicates that its execution alone exceeded the
     /// threshold.
     #[inline(always)]
-    pub fn keep_for_slowlog(
+    pub fn add_slowlog_candidate(
         &mut self,
         read_at: Duration,
         was_slow: bool,
         words: impl FnOnce() -> OwnedRequest,
     ) {
-        self.waits.keep_for_slowlog(read_at, self.due(), was_slow, words);
+        self.waits.add_slowlog_candidate(read_at, self.due(), was_slow, words);
     }
 
     /// Queues a message to be published once the most recent reply is released. `is_in_batch`
@@ -296,7 +296,10 @@ impl OutputBuffer {
         write_queues: &aryavarth_write_path::WriteQueues,
         protocol: Protocol,
     ) -> &[u8] {
-        self.release_completed_replies(|queue_id| write_queues.get(queue_id).outcomes(), protocol);
+        self.release_completed_replies(
+            |queue_id| write_queues.get(queue_id).batch_outcomes(),
+            protocol,
+        );
         self.ready_bytes()
     }
 
@@ -331,7 +334,7 @@ impl OutputBuffer {
             self.bytes.drain(..self.written);
             let written = self.written;
             self.held.iter_mut().for_each(|held| held.start -= written);
-            self.shared.drop_front(written);
+            self.shared.shift_offsets_back(written);
             self.written = 0;
         }
     }
@@ -345,12 +348,12 @@ impl OutputBuffer {
     ) {
         while let Some(held) = self.held.front().copied() {
             let outcomes = outcomes_of(held.queue_id);
-            if held.number > outcomes.last_completed() {
+            if held.number > outcomes.last_completed_batch() {
                 return;
             }
             self.held.pop_front();
             self.released += 1;
-            if let Some(error) = outcomes.failure(held.number) {
+            if let Some(error) = outcomes.batch_error(held.number) {
                 self.may_retry |= error == BatchError::NotLed;
                 self.drop_publications();
                 self.replace(held, &error.to_string(), protocol);
@@ -390,14 +393,14 @@ impl OutputBuffer {
 
 #[cfg(test)]
 mod tests {
-    use aryavarth_write_path::fake::write_queues;
+    use aryavarth_write_path::fake::fake_write_queues;
 
     use super::*;
     use crate::stats::TimedRequestKind;
 
     fn reply(output: &mut OutputBuffer, text: &str, batch: Option<u64>) {
         let start = output.end_offset();
-        Reply::new(output.buffer(), Protocol::Two).simple(text);
+        Reply::new(output.buffer(), Protocol::Two).simple_string(text);
         output.finish_reply(start, batch.map(first));
     }
 
@@ -416,8 +419,8 @@ mod tests {
     #[test]
     fn replies_wait_for_their_batch_and_for_each_other() {
         let mut output = OutputBuffer::default();
-        let write_queues = write_queues(1);
-        let outcomes = write_queues.get(QueueId::FIRST).outcomes();
+        let write_queues = fake_write_queues(1);
+        let outcomes = write_queues.get(QueueId::FIRST).batch_outcomes();
         reply(&mut output, "a", None);
         reply(&mut output, "b", Some(1));
         reply(&mut output, "c", None);
@@ -434,8 +437,8 @@ mod tests {
     #[test]
     fn a_write_without_a_reply_holds_back_later_replies() {
         let mut output = OutputBuffer::default();
-        let write_queues = write_queues(1);
-        let outcomes = write_queues.get(QueueId::FIRST).outcomes();
+        let write_queues = fake_write_queues(1);
+        let outcomes = write_queues.get(QueueId::FIRST).batch_outcomes();
         reply(&mut output, "a", None);
         output.add_batch_dependency(first(1));
         output.add_batch_dependency(first(1));
@@ -458,8 +461,8 @@ mod tests {
     #[test]
     fn a_client_waits_until_the_batch_has_completed() {
         let mut output = OutputBuffer::default();
-        let write_queues = write_queues(1);
-        let outcomes = write_queues.get(QueueId::FIRST).outcomes();
+        let write_queues = fake_write_queues(1);
+        let outcomes = write_queues.get(QueueId::FIRST).batch_outcomes();
         let request = |kind, milli| TimedRequest { kind, read_at: Duration::from_millis(milli) };
         reply(&mut output, "read", None);
         output.track_latency(request(TimedRequestKind::Read, 1));
@@ -481,8 +484,8 @@ mod tests {
     #[test]
     fn what_depends_on_a_failed_batch_becomes_an_error() {
         let mut output = OutputBuffer::default();
-        let write_queues = write_queues(1);
-        let outcomes = write_queues.get(QueueId::FIRST).outcomes();
+        let write_queues = fake_write_queues(1);
+        let outcomes = write_queues.get(QueueId::FIRST).batch_outcomes();
         reply(&mut output, "a", None);
         reply(&mut output, "b", Some(1));
         reply(&mut output, "c", None);
@@ -498,8 +501,8 @@ mod tests {
     #[test]
     fn a_request_may_be_sent_again_if_its_batch_was_not_logged() {
         let mut output = OutputBuffer::default();
-        let write_queues = write_queues(1);
-        let outcomes = write_queues.get(QueueId::FIRST).outcomes();
+        let write_queues = fake_write_queues(1);
+        let outcomes = write_queues.get(QueueId::FIRST).batch_outcomes();
         let errors = [BatchError::Undecided("no majority".to_owned()), BatchError::NotLed];
         for (number, error) in (1..).zip(errors) {
             reply(&mut output, "a", Some(number));
@@ -513,8 +516,8 @@ mod tests {
     #[test]
     fn messages_follow_the_writes_before_them() {
         let mut output = OutputBuffer::default();
-        let write_queues = write_queues(1);
-        let outcomes = write_queues.get(QueueId::FIRST).outcomes();
+        let write_queues = fake_write_queues(1);
+        let outcomes = write_queues.get(QueueId::FIRST).batch_outcomes();
         let message = |receivers| Publication { receivers, ..Publication::default() };
         output.publish(message(1), false);
         reply(&mut output, "write", Some(1));

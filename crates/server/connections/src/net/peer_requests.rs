@@ -24,7 +24,7 @@ pub struct PeerReplies {
 
 impl PeerReplies {
     /// Returns the retryable error reply for requests that no worker has read.
-    pub fn unprocessed_error() -> PeerReplies {
+    pub fn retryable_error() -> PeerReplies {
         PeerReplies { bytes: b"-TRYAGAIN The node is stopping\r\n".to_vec(), may_retry: true }
     }
 }
@@ -93,7 +93,7 @@ impl Drop for PeerRequests {
             && let Some(answer) = self.answer.take()
         {
             // The receiver may have stopped waiting.
-            let _ = answer.send(PeerReplies::unprocessed_error());
+            let _ = answer.send(PeerReplies::retryable_error());
         }
     }
 }

@@ -1,11 +1,11 @@
 //! Tests with multiple write queues whose batches are completed manually.
 
-use aryavarth::{Effect, KeyspaceNumber};
+use aryavarth::{KeyspaceNumber, WriteEffect};
 use aryavarth_resp::{Protocol, Reply};
 use aryavarth_settings::KeyEvents;
 use aryavarth_topology::Database;
-use aryavarth_write_path::fake::write_queues;
-use aryavarth_write_path::{BatchError, BatchNote};
+use aryavarth_write_path::fake::fake_write_queues;
+use aryavarth_write_path::{BatchAnnotation, BatchError};
 use aryavarth_write_path::{BatchId, QueueGuard, QueueId, TouchedQueues, WriteQueues};
 
 use crate::net::OutputBuffer;
@@ -25,12 +25,12 @@ impl<'p> Client<'p> {
     /// Stages a write on the given queue, and appends `text` as a reply that depends on it.
     fn write(&mut self, queue_id: usize, text: &str) -> BatchId {
         let mut guard = QueueGuard::new(self.1);
-        let state = guard.lock(self.1.queue_of(KEYS[queue_id]));
-        state.stage(KEYSPACE, KEYS[queue_id], Effect::Remove);
-        let batch = state.open_batch();
+        let state = guard.lock(self.1.queue_for_key(KEYS[queue_id]));
+        state.stage_write(KEYSPACE, KEYS[queue_id], WriteEffect::Remove);
+        let batch = state.open_batch_id();
         let start = self.0.end_offset();
         assert_eq!(batch.queue_id.index(), queue_id);
-        Reply::new(self.0.buffer(), Protocol::Two).simple(text);
+        Reply::new(self.0.buffer(), Protocol::Two).simple_string(text);
         self.0.finish_reply(start, Some(batch));
         batch
     }
@@ -47,7 +47,7 @@ fn complete(write_queues: &WriteQueues, batch: BatchId) {
 
 #[test]
 fn a_batch_in_flight_does_not_hold_replies_of_another_queue() {
-    let write_queues = write_queues(2);
+    let write_queues = fake_write_queues(2);
     let mut one = Client::new(&write_queues);
     let mut other = Client::new(&write_queues);
     let slow = one.write(0, "slow");
@@ -63,7 +63,7 @@ fn a_batch_in_flight_does_not_hold_replies_of_another_queue() {
 
 #[test]
 fn replies_of_one_connection_keep_their_order_across_queues() {
-    let write_queues = write_queues(2);
+    let write_queues = fake_write_queues(2);
     let mut client = Client::new(&write_queues);
     let a = client.write(0, "a");
     let b = client.write(1, "b");
@@ -80,79 +80,82 @@ fn replies_of_one_connection_keep_their_order_across_queues() {
 
 #[test]
 fn a_failure_affects_only_its_own_queue() {
-    let write_queues = write_queues(2);
+    let write_queues = fake_write_queues(2);
     let mut client = Client::new(&write_queues);
     client.write(0, "a");
     let b = client.write(1, "b");
     write_queues.flush();
-    write_queues.get(QueueId::FIRST).fail_in_flight(&BatchError::Refused("no".to_owned()));
+    write_queues.get(QueueId::FIRST).fail_in_flight_batches(&BatchError::Refused("no".to_owned()));
     complete(&write_queues, b);
     assert_eq!(client.sendable(), "-ERR no +b ");
 }
 
 #[test]
 fn locking_another_queue_releases_the_first() {
-    let write_queues = write_queues(2);
+    let write_queues = fake_write_queues(2);
     let mut guard = QueueGuard::new(&write_queues);
     for queue_id in write_queues.queue_ids().chain(write_queues.queue_ids()) {
         assert_eq!(guard.lock(queue_id).queue_id(), queue_id);
         for other in write_queues.queue_ids() {
-            assert_eq!(write_queues.get(other).is_held(), other == queue_id);
+            assert_eq!(write_queues.get(other).is_locked(), other == queue_id);
         }
     }
     guard.release();
     assert!(guard.locked_queue().is_none());
-    assert!(write_queues.queue_ids().all(|queue_id| !write_queues.get(queue_id).is_held()));
+    assert!(write_queues.queue_ids().all(|queue_id| !write_queues.get(queue_id).is_locked()));
 }
 
 #[test]
 fn only_touched_queues_are_flushed() {
-    let write_queues = write_queues(130);
+    let write_queues = fake_write_queues(130);
     let keys: [u8; 4] = [0, 1, 64, 65];
     keys.iter().for_each(|key| {
-        QueueGuard::new(&write_queues).lock(write_queues.queue_of(&[*key])).stage(
+        QueueGuard::new(&write_queues).lock(write_queues.queue_for_key(&[*key])).stage_write(
             KEYSPACE,
             &[*key],
-            Effect::Remove,
+            WriteEffect::Remove,
         )
     });
     let gathered = || {
         let gathered = |key: &u8| {
-            QueueGuard::new(&write_queues).lock(write_queues.queue_of(&[*key])).open_batch_size().0
+            QueueGuard::new(&write_queues)
+                .lock(write_queues.queue_for_key(&[*key]))
+                .open_batch_size()
+                .0
         };
         keys.iter().map(gathered).collect::<Vec<_>>()
     };
     let touched = TouchedQueues::default();
-    write_queues.flush_touched(&touched);
+    write_queues.flush_touched_queues(&touched);
     assert_eq!(gathered(), [1, 1, 1, 1]);
-    touched.add(write_queues.queue_of(&[65]));
-    write_queues.flush_touched(&touched);
+    touched.add(write_queues.queue_for_key(&[65]));
+    write_queues.flush_touched_queues(&touched);
     assert_eq!(gathered(), [1, 1, 1, 0]);
-    QueueGuard::new(&write_queues).lock(write_queues.queue_of(&[65])).stage(
+    QueueGuard::new(&write_queues).lock(write_queues.queue_for_key(&[65])).stage_write(
         KEYSPACE,
         &[65],
-        Effect::Remove,
+        WriteEffect::Remove,
     );
-    write_queues.flush_touched(&touched);
+    write_queues.flush_touched_queues(&touched);
     assert_eq!(gathered(), [1, 1, 1, 1], "flushing empties the set");
 }
 
 #[test]
 fn a_rolled_back_write_is_not_reported() {
-    let write_queues = write_queues(1);
+    let write_queues = fake_write_queues(1);
     let mut guard = QueueGuard::new(&write_queues);
     let state = guard.lock(QueueId::FIRST);
-    let note = |event| BatchNote::Event {
+    let note = |event| BatchAnnotation::Event {
         class: KeyEvents::STRING,
         event,
         database: Database::FIRST,
         key: KEYS[0].into(),
     };
-    state.stage(KEYSPACE, KEYS[0], Effect::Remove);
-    state.annotate([note("first")]);
+    state.stage_write(KEYSPACE, KEYS[0], WriteEffect::Remove);
+    state.add_annotations([note("first")]);
     let savepoint = state.savepoint();
-    state.stage(KEYSPACE, KEYS[1], Effect::Remove);
-    state.annotate([note("second")]);
+    state.stage_write(KEYSPACE, KEYS[1], WriteEffect::Remove);
+    state.add_annotations([note("second")]);
     state.roll_back(savepoint);
     let (batch, notes) = state.take_open_batch();
     assert_eq!((batch.len(), notes), (1, vec![note("first")]));
@@ -160,7 +163,7 @@ fn a_rolled_back_write_is_not_reported() {
 
 #[test]
 fn a_change_of_an_element_replaces_an_earlier_one_unless_that_could_not_be_taken_back() {
-    let write_queues = write_queues(1);
+    let write_queues = fake_write_queues(1);
     let mut guard = QueueGuard::new(&write_queues);
     let state = guard.lock(QueueId::FIRST);
     for (number, block) in [("1", "a"), ("2", "a b"), ("3", "a b c")] {
@@ -172,7 +175,7 @@ fn a_change_of_an_element_replaces_an_earlier_one_unless_that_could_not_be_taken
     state.stage_element(b"block", Some(b"a b c d"));
     assert_eq!(state.open_batch_size().0, 3);
     state.roll_back(savepoint);
-    let mut value = |key: &[u8]| state.find_element(key)?.value.map(<[u8]>::to_vec);
+    let mut value = |key: &[u8]| state.find_element_change(key)?.value.map(<[u8]>::to_vec);
     assert_eq!(value(b"state"), Some(b"3".to_vec()));
     assert_eq!(value(b"block"), Some(b"a b c".to_vec()));
 }

@@ -82,7 +82,7 @@ impl SharedOutputChunks {
     }
 
     /// Adjusts all offsets after `bytes` bytes were removed from the front of the output buffer.
-    pub fn drop_front(&mut self, bytes: usize) {
+    pub fn shift_offsets_back(&mut self, bytes: usize) {
         self.parts.iter_mut().for_each(|part| part.at -= bytes);
     }
 

@@ -29,7 +29,7 @@ pub enum Socket {
 
 /// Whether a read that does not fill its buffer means that the socket has been drained.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ShortRead {
+pub enum ShortReadBehavior {
     /// No more bytes are available until the next readiness event.
     Drained,
     MayHaveMore,
@@ -70,12 +70,12 @@ impl Socket {
     }
 
     #[inline]
-    pub fn short_read_behavior(&self) -> ShortRead {
+    pub fn short_read_behavior(&self) -> ShortReadBehavior {
         match self {
-            Socket::Tcp(_) | Socket::Unix(_) | Socket::Tunnel(_) => ShortRead::Drained,
-            Socket::Tls(_) | Socket::PeerRequests(_) => ShortRead::MayHaveMore,
+            Socket::Tcp(_) | Socket::Unix(_) | Socket::Tunnel(_) => ShortReadBehavior::Drained,
+            Socket::Tls(_) | Socket::PeerRequests(_) => ShortReadBehavior::MayHaveMore,
             #[cfg(feature = "simulated-cluster")]
-            Socket::Wire(_) => ShortRead::Drained,
+            Socket::Wire(_) => ShortReadBehavior::Drained,
         }
     }
 
@@ -105,7 +105,7 @@ impl Socket {
             }
             #[cfg(feature = "simulated-cluster")]
             Socket::Wire(_) => Ok(true),
-            Socket::Tls(stream) => stream.send(),
+            Socket::Tls(stream) => stream.flush_encrypted(),
         }
     }
 
@@ -178,7 +178,7 @@ impl Socket {
         match self {
             Socket::Tcp(stream) => stream.register(registry, token, interest),
             Socket::Unix(stream) => stream.register(registry, token, interest),
-            Socket::Tls(stream) => stream.tcp().register(registry, token, interest),
+            Socket::Tls(stream) => stream.tcp_stream_mut().register(registry, token, interest),
             // Forwarded requests are already in memory, so no readiness events are needed.
             Socket::PeerRequests(_) => Ok(()),
             // A tunnel needs no registration because its link wakes the worker.

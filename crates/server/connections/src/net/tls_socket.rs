@@ -41,7 +41,7 @@ impl TlsSocket {
         Ok(TlsSocket { tcp, session, failure: None })
     }
 
-    pub fn tcp(&mut self) -> &mut TcpStream {
+    pub fn tcp_stream_mut(&mut self) -> &mut TcpStream {
         &mut self.tcp
     }
 
@@ -104,7 +104,7 @@ impl TlsSocket {
         self.session.read_tls(&mut self.tcp)?;
         let processed = self.session.process_new_packets();
         // Alerts and handshake messages are sent even after an error.
-        let sent = self.send();
+        let sent = self.flush_encrypted();
         processed.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
         sent.map(drop)
     }
@@ -117,16 +117,16 @@ impl TlsSocket {
         // Flush the TLS session's buffer first, so that `WouldBlock` is returned only if the TCP
         // socket itself is full. Otherwise no readiness event would follow, and the connection
         // would never be woken.
-        if self.session.is_handshaking() || !self.send()? {
+        if self.session.is_handshaking() || !self.flush_encrypted()? {
             return Err(io::ErrorKind::WouldBlock.into());
         }
         let taken = self.session.writer().write(bytes)?;
-        self.send()?;
+        self.flush_encrypted()?;
         Ok(taken)
     }
 
     /// Sends encrypted bytes. Returns whether all were sent.
-    pub fn send(&mut self) -> io::Result<bool> {
+    pub fn flush_encrypted(&mut self) -> io::Result<bool> {
         while self.session.wants_write() {
             match self.session.write_tls(&mut self.tcp) {
                 Ok(_) => {}
@@ -141,7 +141,7 @@ impl TlsSocket {
     pub fn close(&mut self) {
         self.session.send_close_notify();
         // Ignore errors, because the client may already have disconnected.
-        let _ = self.send();
+        let _ = self.flush_encrypted();
     }
 }
 

@@ -7,7 +7,7 @@ use std::sync::mpsc::{Receiver, TryRecvError};
 pub struct ChunkReceiver(Receiver<Vec<u8>>);
 
 /// The result of polling a transfer for its next chunk.
-pub enum NextChunk {
+pub enum ChunkPollResult {
     Piece(Vec<u8>),
     /// No chunk is ready yet. The worker is notified when one is.
     Later,
@@ -19,11 +19,11 @@ impl ChunkReceiver {
         ChunkReceiver(pieces)
     }
 
-    pub fn next(&self) -> NextChunk {
+    pub fn next(&self) -> ChunkPollResult {
         match self.0.try_recv() {
-            Ok(piece) => NextChunk::Piece(piece),
-            Err(TryRecvError::Empty) => NextChunk::Later,
-            Err(TryRecvError::Disconnected) => NextChunk::End,
+            Ok(piece) => ChunkPollResult::Piece(piece),
+            Err(TryRecvError::Empty) => ChunkPollResult::Later,
+            Err(TryRecvError::Disconnected) => ChunkPollResult::End,
         }
     }
 }

@@ -32,7 +32,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use self::frames::{Frame, TunnelId};
-use super::transfer::NextChunk;
+use super::transfer::ChunkPollResult;
 use crate::clients::{Client, ClientId};
 
 /// The flow control window: the maximum number of bytes written to a tunnel but not yet read at its
@@ -175,7 +175,7 @@ impl TunnelLink {
     }
 
     /// Returns whether the other node may still write to any of the tunnels.
-    pub fn expects_bytes(&self) -> bool {
+    pub fn may_receive_more_data(&self) -> bool {
         self.state.lock().tunnels.values().any(|tunnel| tunnel.other_end == OtherEnd::Open)
     }
 
@@ -256,13 +256,13 @@ impl Tunnel {
     }
 
     /// Takes all available bytes.
-    pub fn take_available(&self) -> NextChunk {
+    pub fn take_available_bytes(&self) -> ChunkPollResult {
         self.with(|tunnel| {
             tunnel.uncredited += tunnel.received.len();
             let next = match (tunnel.received.is_empty(), tunnel.other_end) {
-                (false, _) => NextChunk::Piece(std::mem::take(&mut tunnel.received).into()),
-                (true, OtherEnd::Open) => NextChunk::Later,
-                (true, OtherEnd::Finished | OtherEnd::Closed) => NextChunk::End,
+                (false, _) => ChunkPollResult::Piece(std::mem::take(&mut tunnel.received).into()),
+                (true, OtherEnd::Open) => ChunkPollResult::Later,
+                (true, OtherEnd::Finished | OtherEnd::Closed) => ChunkPollResult::End,
             };
             (next, None)
         })

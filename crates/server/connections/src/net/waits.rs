@@ -66,7 +66,7 @@ impl ReplyLatencyTracker {
     /// Saves a write's arguments for the slow log. Among writes that wait together, only the first
     /// and those that were slow to execute are saved.
     #[inline(always)]
-    pub fn keep_for_slowlog(
+    pub fn add_slowlog_candidate(
         &mut self,
         read_at: Duration,
         due: u64,
@@ -144,9 +144,9 @@ mod tests {
     fn the_first_write_is_kept_and_each_slow_one() {
         let mut waits = ReplyLatencyTracker::default();
         let words = |word: &'static str| move || OwnedRequest::from_arguments([word.as_bytes()]);
-        waits.keep_for_slowlog(MILLI, 1, false, words("first"));
-        waits.keep_for_slowlog(MILLI, 1, false, words("fast"));
-        waits.keep_for_slowlog(MILLI, 1, true, words("slow"));
+        waits.add_slowlog_candidate(MILLI, 1, false, words("first"));
+        waits.add_slowlog_candidate(MILLI, 1, false, words("fast"));
+        waits.add_slowlog_candidate(MILLI, 1, true, words("slow"));
         assert!(waits.next_slowlog_candidate(0).is_none());
         let kept: Vec<Vec<u8>> = std::iter::from_fn(|| waits.next_slowlog_candidate(1))
             .map(|write| write.words.args()[0].to_vec())

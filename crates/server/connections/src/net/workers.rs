@@ -24,12 +24,12 @@ impl Workers {
     }
 
     /// Wakes all workers so that they retry waiting commands.
-    pub fn wake(&self) {
+    pub fn wake_all(&self) {
         self.all().iter().for_each(|worker| worker.send(WorkerMessage::Resume));
     }
 
     /// Closes the connection of a client.
-    pub fn kill(&self, client: &Client) {
+    pub fn kill_client(&self, client: &Client) {
         client.mark_killed();
         if let Some(worker) = self.all().get(client.worker) {
             worker.send(WorkerMessage::Kill(client.id));
@@ -37,7 +37,7 @@ impl Workers {
     }
 
     /// Unblocks a client that is blocked on keys, and returns whether it was blocked.
-    pub fn unblock(&self, client: &Client, reply: UnblockReply) -> bool {
+    pub fn unblock_client(&self, client: &Client, reply: UnblockReply) -> bool {
         let was_blocked = client.blocked.clear_blocked();
         if was_blocked && let Some(worker) = self.all().get(client.worker) {
             worker.send(WorkerMessage::Unblock(client.id, reply));

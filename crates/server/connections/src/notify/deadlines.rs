@@ -20,8 +20,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use aryavarth::{
-    Effect, EntryRef, Keyspace, KeyspaceNumber, KvStore, Operation, ScanPosition, UnixMillis,
-    WriteBatch,
+    EntryRef, Keyspace, KeyspaceNumber, KvStore, Operation, ScanPosition, UnixMillis, WriteBatch,
+    WriteEffect,
 };
 use aryavarth_keyspace::databases::Databases;
 use aryavarth_topology::CHANGES;
@@ -157,7 +157,7 @@ impl ExpiryTracker {
             {
                 expired.push(((keyspace, key.into()), expiry.advance(now).0));
             }
-            if let Effect::Set { value, tag, expires_at } = effect
+            if let WriteEffect::Set { value, tag, expires_at } = effect
                 && let Some(expiry) =
                     ExpirySchedule::for_record(tag, value, expires_at, fields_after)
             {
@@ -313,14 +313,19 @@ mod tests {
         UnixMillis(NOW.0 + millis)
     }
 
-    fn write(deadlines: &ExpiryTracker, key: &str, effect: Effect<'_>, now: UnixMillis) -> usize {
+    fn write(
+        deadlines: &ExpiryTracker,
+        key: &str,
+        effect: WriteEffect<'_>,
+        now: UnixMillis,
+    ) -> usize {
         let mut batch = WriteBatch::new();
         batch.push(key.as_bytes(), effect);
         deadlines.record_batch(&batch, now).len()
     }
 
-    fn set(deadline: Option<UnixMillis>) -> Effect<'static> {
-        Effect::Set { value: b"", tag: ValueTag::PLAIN, expires_at: deadline }
+    fn set(deadline: Option<UnixMillis>) -> WriteEffect<'static> {
+        WriteEffect::Set { value: b"", tag: ValueTag::PLAIN, expires_at: deadline }
     }
 
     fn found(key: &str, deadline: UnixMillis) -> (QualifiedKey, ExpirySchedule) {
@@ -359,7 +364,7 @@ mod tests {
         deadlines.set_enabled(true, false, NOW);
         let order = deadlines.begin_scan(NOW).unwrap();
         deadlines.begin_step();
-        write(&deadlines, "removed", Effect::Remove, NOW);
+        write(&deadlines, "removed", WriteEffect::Remove, NOW);
         let both = ["removed", "kept"].map(|key| found(key, at(5)));
         deadlines.end_step(order, both.into());
         deadlines.end_scan();
@@ -379,7 +384,7 @@ mod tests {
         }
         hash.set(b"latest", b"x", Some(at(HORIZON * 2)));
         hash.encode(&mut value);
-        let set = Effect::Set { value: &value, tag: ValueType::Hash.tag(), expires_at: None };
+        let set = WriteEffect::Set { value: &value, tag: ValueType::Hash.tag(), expires_at: None };
         let deadlines = ExpiryTracker::default();
         deadlines.set_enabled(true, false, NOW);
         assert!(!deadlines.begin_scan(NOW).unwrap().reads_hashes);

@@ -28,11 +28,11 @@ pub fn propagate_expirations(data: &Data, notifier: &Notifier) -> bool {
     let mut keys = notifier.take_expired_keys(MAX_KEYS_PER_CALL);
     let now = data.now();
     let mut has_more = keys.len() == MAX_KEYS_PER_CALL;
-    keys.sort_by_cached_key(|(_, key)| data.queue_of(key));
+    keys.sort_by_cached_key(|(_, key)| data.queue_for_key(key));
     let mut guard = data.queue_guard();
     let touched = TouchedQueues::default();
     for (number, key) in &keys {
-        let state = guard.lock(data.queue_of(key));
+        let state = guard.lock(data.queue_for_key(key));
         // Retry locked keys later, because the lock holder may still modify a key that it read
         // before the key expired.
         if state.locks().is_key_locked(key) {
@@ -43,7 +43,7 @@ pub fn propagate_expirations(data: &Data, notifier: &Notifier) -> bool {
         if !data.prepare_write_if_leader(state) {
             continue;
         }
-        let Some(database) = data.databases().database_of_keyspace(*number) else { continue };
+        let Some(database) = data.databases().database_for_keyspace(*number) else { continue };
         let place = (data.databases().keyspace(database), &key[..]);
         let of_fields = |tag, value: &[u8]| removal_of_fields(key, (tag, value), now);
         // Check the newest version of the key, which may have been rewritten since it expired.
@@ -52,11 +52,11 @@ pub fn propagate_expirations(data: &Data, notifier: &Notifier) -> bool {
             Ok(Some(Some(removal))) => removal,
             Ok(Some(None)) | Err(_) => continue,
         };
-        state.describe_unwritten(*number, EncodedCommands::from_command(&removal));
+        state.replicate_without_write(*number, EncodedCommands::from_command(&removal));
         touched.add(state.queue_id());
     }
     guard.release();
-    data.propose_touched(&touched);
+    data.propose_batches_in_queues(&touched);
     has_more
 }
 

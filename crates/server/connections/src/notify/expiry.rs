@@ -25,7 +25,7 @@ pub enum ExpirationKind {
 
 impl ExpirationKind {
     /// Returns the class and name of each keyspace event that this expiration raises.
-    pub fn events(self) -> &'static [(KeyEvents, &'static str)] {
+    pub fn keyspace_events(self) -> &'static [(KeyEvents, &'static str)] {
         match self {
             ExpirationKind::Key => &[(KeyEvents::EXPIRED, "expired")],
             ExpirationKind::Fields => &[(KeyEvents::HASH, "hexpired")],

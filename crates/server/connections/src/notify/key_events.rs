@@ -20,8 +20,8 @@ use aryavarth_topology::Database;
 use aryavarth_types::glob::STEPS_PER_MILLISECOND;
 
 use super::registry::{PatternSearch, SubscriberFilter};
-use super::{Notifier, SHORT_BACKLOG};
-use crate::clients::message::{PushContent, UnaddressedMessages};
+use super::{HARMLESS_BACKLOG_BYTES, Notifier};
+use crate::clients::message::{BroadcastMessages, PushContent};
 use crate::clients::{Publication, PushDelivery, SubscriptionKind};
 
 /// Maximum number of event recipients that the publishing thread looks up itself. The workers look
@@ -51,7 +51,7 @@ impl Notifier {
     /// if no messages remain.
     pub fn resolve_next_recipients(
         &self,
-        messages: &UnaddressedMessages,
+        messages: &BroadcastMessages,
         progress: &mut RecipientSearch,
         worker: usize,
     ) -> Option<Vec<PushDelivery>> {
@@ -91,14 +91,14 @@ pub(super) struct KeyEventBatch<'n> {
 impl<'n> KeyEventBatch<'n> {
     pub fn new(notifier: &'n Notifier) -> KeyEventBatch<'n> {
         let (publication, deferred) = Default::default();
-        let is_deferring = notifier.backlog_bytes() > SHORT_BACKLOG;
+        let is_deferring = notifier.backlog_bytes() > HARMLESS_BACKLOG_BYTES;
         KeyEventBatch { notifier, publication, steps: 0, is_deferring, deferred }
     }
 
     /// Adds an event if its class is enabled.
     pub fn add(&mut self, (class, event): (KeyEvents, &str), database: Database, key: &[u8]) {
         let events = self.notifier.events();
-        if !events.publishes(class) {
+        if !events.should_publish(class) {
             return;
         }
         if events.contains(KeyEvents::BY_KEY) {
@@ -124,14 +124,14 @@ impl<'n> KeyEventBatch<'n> {
                 words,
                 &matching,
             );
-            self.steps += matching.steps();
+            self.steps += matching.estimated_cost();
             self.is_deferring =
                 self.steps > STEPS_PER_MILLISECOND / 4 || publication.receivers > ADDRESSED_AT_ONCE;
             return;
         }
         self.is_deferring = true;
-        self.deferred.push([channel, &[]]);
-        self.deferred.push([payload, &[]]);
+        self.deferred.push_concatenated([channel, &[]]);
+        self.deferred.push_concatenated([payload, &[]]);
         if self.deferred.allocated_bytes() > DEFERRED_TOGETHER {
             self.send();
         }
@@ -143,9 +143,9 @@ impl<'n> KeyEventBatch<'n> {
             let workers = self.notifier.workers.all().len().max(1);
             // Clone the buffer rather than moving it, to shed its spare capacity.
             let words = self.deferred.clone();
-            let newest = self.notifier.registry.newest_subscription();
+            let newest = self.notifier.registry.latest_subscription_id();
             self.deferred = OwnedRequest::default();
-            let messages = Arc::new(UnaddressedMessages {
+            let messages = Arc::new(BroadcastMessages {
                 share: words.allocated_bytes() / workers,
                 words,
                 newest,

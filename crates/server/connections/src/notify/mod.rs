@@ -41,13 +41,13 @@ pub mod tracking;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use aryavarth::{Effect, KeyspaceNumber, KvStore, Operation, Term, WriteBatch};
+use aryavarth::{KeyspaceNumber, KvStore, Operation, Term, WriteBatch, WriteEffect};
 use aryavarth_keyspace::DataComponents;
 use aryavarth_keyspace::databases::Databases;
 use aryavarth_keyspace::memory::ClientMemory;
 use aryavarth_settings::{KeyEvents, LiveConfig};
 use aryavarth_topology::{CHANGES, ELEMENTS, ShardId, is_staged};
-use aryavarth_write_path::{BatchNote, Observer, WriteObservers};
+use aryavarth_write_path::{BatchAnnotation, Observer, WriteObservers};
 use parking_lot::Mutex;
 
 use self::deadlines::{ExpiredKey, ExpiryScanPlan, ExpiryTracker, QualifiedKey};
@@ -61,7 +61,7 @@ use crate::net::{WorkerMessage, Workers};
 
 /// Size in bytes up to which a backlog of undelivered messages is harmless and never causes
 /// backpressure.
-pub(crate) const SHORT_BACKLOG: usize = 1 << 20;
+pub(crate) const HARMLESS_BACKLOG_BYTES: usize = 1 << 20;
 /// Size in bytes of the undelivered message backlog above which publishers and writers must wait.
 const MAX_BACKLOG: usize = 64 << 20;
 /// Backpressure also applies when the message backlog exceeds the client memory limit divided by
@@ -138,36 +138,36 @@ impl Notifier {
 
     /// Applies a new value of the `notify-keyspace-events` setting.
     pub fn set_events(&self, events: KeyEvents) {
-        self.observed.set_events(events);
-        self.update_write_observation();
+        self.observed.set_enabled_events(events);
+        self.refresh_write_observer();
     }
 
     /// Returns the enabled classes of keyspace events.
     #[inline]
     pub(crate) fn events(&self) -> KeyEvents {
-        self.observed.events()
+        self.observed.enabled_events()
     }
 
     /// Turns observation of all writes on or off, depending on whether keyspace events, key
     /// tracking, replication or the change stream need it. Call this whenever one of these features
     /// is enabled or disabled.
-    pub fn update_write_observation(&self) {
+    pub fn refresh_write_observer(&self) {
         // Without the lock, an outdated decision could be applied last.
         let _switching = self.switching.lock();
         let events = self.events();
         // An expiring hash field raises a `HASH` event, and the last field also raises a `GENERIC`
         // one, so these event classes need expiration tracking too.
         let classes = [KeyEvents::EXPIRED, KeyEvents::HASH, KeyEvents::GENERIC];
-        let describes = self.observed.wants_descriptions();
+        let describes = self.observed.needs_replication_commands();
         let is_on = describes
             || self.tracking.is_active()
-            || classes.iter().any(|class| events.publishes(*class));
+            || classes.iter().any(|class| events.should_publish(*class));
         self.deadlines.set_enabled(
             is_on,
-            describes || events.publishes(KeyEvents::HASH),
+            describes || events.should_publish(KeyEvents::HASH),
             self.store.now(),
         );
-        self.observed.set_wants_all(is_on);
+        self.observed.set_observes_all_batches(is_on);
     }
 
     /// Returns the size in bytes of the messages that workers have not delivered yet.
@@ -186,7 +186,7 @@ impl Notifier {
     #[inline]
     fn is_too_much(&self, backlog: usize) -> bool {
         let limit = || self.memory.budget(self.config.hot_settings().max_client_memory()).limit;
-        backlog > SHORT_BACKLOG && backlog > MAX_BACKLOG.min(limit() / BACKLOG_PART)
+        backlog > HARMLESS_BACKLOG_BYTES && backlog > MAX_BACKLOG.min(limit() / BACKLOG_PART)
     }
 
     fn add_backlog(&self, deliveries: &[PushDelivery]) {
@@ -212,7 +212,7 @@ impl Notifier {
         let before = self.backlog.fetch_sub(size, Ordering::Relaxed);
         self.memory.update_usage(size, 0);
         if self.is_too_much(before) && !self.is_too_much(before.saturating_sub(size)) {
-            self.workers.wake();
+            self.workers.wake_all();
         }
     }
 
@@ -236,7 +236,7 @@ impl Notifier {
 
     /// Publishes the events for a limited number of expired keys, and returns whether more may
     /// remain.
-    pub fn publish_expired(&self) -> bool {
+    pub fn publish_expiry_events(&self) -> bool {
         let expired = self.deadlines.take_expired(self.store.now(), EXPIRED_AT_ONCE);
         if expired.is_empty() {
             return false;
@@ -280,7 +280,7 @@ impl Notifier {
     /// Records that a key or some of its fields have expired, if replicas or the change stream need
     /// to be told.
     pub fn record_expired(&self, keyspace: KeyspaceNumber, key: &[u8]) {
-        if self.observed.wants_descriptions() {
+        if self.observed.needs_replication_commands() {
             self.expired_keys.lock().push((keyspace, key.into()));
         }
     }
@@ -301,8 +301,8 @@ impl Notifier {
     fn add_expired(&self, events: &mut KeyEventBatch<'_>, ((keyspace, key), what): &ExpiredKey) {
         self.record_expired(*keyspace, key);
         // Internal keyspaces contain no client keys, so only databases produce events.
-        if let Some(database) = self.databases.database_of_keyspace(*keyspace) {
-            for (class, event) in what.events() {
+        if let Some(database) = self.databases.database_for_keyspace(*keyspace) {
+            for (class, event) in what.keyspace_events() {
                 events.add((*class, event), database, key);
             }
         }
@@ -310,7 +310,7 @@ impl Notifier {
 }
 
 impl Observer for Notifier {
-    fn committed(&self, batch: &WriteBatch, notes: &[BatchNote]) {
+    fn committed(&self, batch: &WriteBatch, notes: &[BatchAnnotation]) {
         let mut events = KeyEventBatch::new(self);
         if self.deadlines.is_enabled() {
             let now = self.store.now();
@@ -318,8 +318,8 @@ impl Observer for Notifier {
             // Fields that expired before their write committed never enter the expiration table, so
             // record them here.
             for Operation { keyspace, key, effect } in batch.operations() {
-                if self.observed.wants_descriptions()
-                    && let Effect::Set { value, tag, .. } = effect
+                if self.observed.needs_replication_commands()
+                    && let WriteEffect::Set { value, tag, .. } = effect
                     && expiry::has_expired_fields(tag, value, now)
                 {
                     self.record_expired(keyspace, key);
@@ -328,7 +328,7 @@ impl Observer for Notifier {
             expired.iter().for_each(|key| self.add_expired(&mut events, key));
         }
         for note in notes {
-            if let BatchNote::Event { class, event, database, key } = note {
+            if let BatchAnnotation::Event { class, event, database, key } = note {
                 events.add((*class, event), *database, key);
             }
         }
@@ -338,7 +338,9 @@ impl Observer for Notifier {
             let is_of_clients = |keyspace| !internal.contains(&keyspace) && !is_staged(keyspace);
             let of_clients = batch.operations().filter(|it| is_of_clients(it.keyspace));
             let changed = notes.iter().filter_map(|note| match note {
-                BatchNote::Changed { keyspace, key } if is_of_clients(*keyspace) => Some(&**key),
+                BatchAnnotation::Changed { keyspace, key } if is_of_clients(*keyspace) => {
+                    Some(&**key)
+                }
                 _ => None,
             });
             let keys = of_clients.map(|operation| operation.key).chain(changed).collect();
@@ -349,31 +351,31 @@ impl Observer for Notifier {
 
 #[cfg(test)]
 mod tests {
-    use aryavarth_keyspace::testing::{RefusingLog, parts_with_log};
+    use aryavarth_keyspace::testing::{RejectingLog, new_test_components};
 
     use super::*;
     use crate::clients::{Clients, ConnectionOrigin};
 
     #[test]
     fn disabling_tracking_does_not_race_with_another_client_enabling_it() {
-        let notifier = Notifier::new(&parts_with_log(RefusingLog::new).0, Arc::default());
+        let notifier = Notifier::new(&new_test_components(RejectingLog::new).0, Arc::default());
         let clients = Clients::default();
         let [one, other] =
             [0, 0].map(|worker| clients.add(ConnectionOrigin::File("x".into()), 0, worker));
         for round in 0..20_000 {
             notifier.tracking.start(&one, None);
-            notifier.update_write_observation();
+            notifier.refresh_write_observer();
             std::thread::scope(|scope| {
                 scope.spawn(|| {
                     notifier.tracking.stop(&one);
-                    notifier.update_write_observation();
+                    notifier.refresh_write_observer();
                 });
                 notifier.tracking.start(&other, None);
-                notifier.update_write_observation();
+                notifier.refresh_write_observer();
             });
             assert!(notifier.deadlines.is_enabled(), "round {round}");
             notifier.tracking.stop(&other);
-            notifier.update_write_observation();
+            notifier.refresh_write_observer();
         }
     }
 }

@@ -12,7 +12,7 @@ use parking_lot::RwLock;
 
 use crate::clients::message::PushContent;
 use crate::clients::{Client, ClientId, ConnectionOrigin, Publication, PushDelivery};
-use crate::stats::redacted;
+use crate::stats::redacted_argument;
 
 /// Length in bytes at which a `MONITOR` line is truncated. Escaping can still expand each byte of
 /// the last argument to up to four.
@@ -80,7 +80,7 @@ impl Monitors {
 /// Formats a `MONITOR` line as Redis does: `1339518083.107412 [0 127.0.0.1:60866] "keys" "*"`. Very
 /// long commands are truncated.
 fn line(client: &Client, caller: CommandIssuer, command: &CommandSpec, args: Args<'_>) -> String {
-    let now = clock::wall();
+    let now = clock::wall_clock_now();
     let address = match &client.origin {
         _ if caller == CommandIssuer::Script => "lua".to_owned(),
         ConnectionOrigin::File(path) => format!("unix:{}", path.display()),
@@ -91,7 +91,7 @@ fn line(client: &Client, caller: CommandIssuer, command: &CommandSpec, args: Arg
     let database = client.database.load(Ordering::Relaxed);
     let mut line = format!("{seconds}.{micros:06} [{database} {address}]");
     for (number, word) in args.iter().enumerate() {
-        let word = redacted(command, args, number).unwrap_or(word);
+        let word = redacted_argument(command, args, number).unwrap_or(word);
         let shown = word.len().min(MAX_LINE.saturating_sub(line.len()));
         line.push_str(" \"");
         quote(&word[..shown], &mut line);

@@ -10,7 +10,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use aryavarth_types::glob::{self, Prefix};
+use aryavarth_types::glob::{self, LiteralPrefix};
 
 /// Maximum length of an indexed prefix in bytes, which bounds the number of lookups per channel.
 const LONGEST: usize = 31;
@@ -63,9 +63,9 @@ impl PatternPrefixIndex {
 }
 
 fn start(pattern: &[u8]) -> &[u8] {
-    let start = match glob::prefix(pattern) {
-        Prefix::Every => &[],
-        Prefix::Exact(start) | Prefix::Opens(start) => start,
+    let start = match glob::literal_prefix(pattern) {
+        LiteralPrefix::Every => &[],
+        LiteralPrefix::Exact(start) | LiteralPrefix::Opens(start) => start,
     };
     &start[..start.len().min(LONGEST)]
 }

@@ -24,7 +24,7 @@ impl Notifier {
                 self.registry.add(kind, &name, client);
             }
             client.subscriptions[kind.index()].store(subscriptions.len(kind), Ordering::Relaxed);
-            subscriptions.confirmation_count(kind)
+            subscriptions.reported_subscription_count(kind)
         })
     }
 
@@ -39,13 +39,13 @@ impl Notifier {
                 self.registry.remove(kind, name, client);
             }
             client.subscriptions[kind.index()].store(subscriptions.len(kind), Ordering::Relaxed);
-            subscriptions.confirmation_count(kind)
+            subscriptions.reported_subscription_count(kind)
         })
     }
 
     /// Rolls a session and its subscriptions back to its [savepoint](Session::set_savepoint), if it
     /// has one.
-    pub fn roll_back(&self, session: &mut Session) {
+    pub fn roll_back_session(&self, session: &mut Session) {
         for (kind, name) in session.roll_back() {
             if session.is_subscribed(kind, &name) {
                 self.unsubscribe(session, kind, &name);
@@ -83,7 +83,7 @@ impl Notifier {
             client.tracks_prefixes.store(mode.is_broadcast, Ordering::Relaxed);
             receiver.tracking = Some(mode);
         });
-        self.update_write_observation();
+        self.refresh_write_observer();
     }
 
     /// Disables key tracking for a session. If it was the last tracking client, returns the
@@ -94,7 +94,7 @@ impl Notifier {
             receiver.tracking.take()
         })?;
         let table = self.tracking.stop(session.client());
-        self.update_write_observation();
+        self.refresh_write_observer();
         table
     }
 
@@ -123,7 +123,7 @@ impl Notifier {
         }
         if receiver.tracking.is_some() {
             self.tracking.stop(client);
-            self.update_write_observation();
+            self.refresh_write_observer();
         }
         if receiver.is_monitor {
             self.monitors.remove(client);

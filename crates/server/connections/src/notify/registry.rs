@@ -74,19 +74,19 @@ pub struct PatternSearch {
     matched: Vec<Arc<Pattern>>,
     /// The last pattern compared in the previous step, after which the search resumes.
     last: Option<Arc<Pattern>>,
-    /// The matching cost so far, in [steps](Pattern::estimated_steps).
+    /// The matching cost so far, in [steps](Pattern::estimated_match_cost).
     steps: usize,
 }
 
 impl PatternSearch {
-    pub fn steps(&self) -> usize {
+    pub fn estimated_cost(&self) -> usize {
         self.steps
     }
 }
 
 impl SubscriberRegistry {
     /// Returns the sequence number of the most recent subscription.
-    pub fn newest_subscription(&self) -> u64 {
+    pub fn latest_subscription_id(&self) -> u64 {
         self.newest.load(Ordering::Relaxed)
     }
 
@@ -185,7 +185,7 @@ impl SubscriberRegistry {
         let prefixes = self.prefixes.read();
         let names = prefixes.candidates(channel, last.as_deref().map(Pattern::text));
         for pattern in names.filter_map(|name| table.get(name)?.pattern.as_ref()) {
-            *steps += pattern.estimated_steps(channel.len());
+            *steps += pattern.estimated_match_cost(channel.len());
             if *steps > most {
                 return Some(Arc::clone(pattern));
             }

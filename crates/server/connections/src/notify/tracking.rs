@@ -24,7 +24,7 @@ use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
-use aryavarth_write_path::BatchNote;
+use aryavarth_write_path::BatchAnnotation;
 use parking_lot::Mutex;
 
 use crate::clients::message::{PushContent, encode_bulk_array};
@@ -96,7 +96,7 @@ struct Tracker {
 
 /// Tracking table statistics reported by `INFO`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct TrackingSize {
+pub struct TrackingStats {
     pub keys: usize,
     /// Number of (key, client) pairs in the tracking table.
     pub items: usize,
@@ -119,10 +119,10 @@ impl KeyTracking {
         self.clients.load(Ordering::Relaxed)
     }
 
-    pub fn size(&self) -> TrackingSize {
+    pub fn size(&self) -> TrackingStats {
         let table = self.table.lock();
         let items = table.keys.values().map(BTreeMap::len).sum();
-        TrackingSize { keys: table.keys.len(), items, prefixes: table.prefixes.len() }
+        TrackingStats { keys: table.keys.len(), items, prefixes: table.prefixes.len() }
     }
 
     /// Enables tracking for a client, or changes where its invalidations are sent.
@@ -231,7 +231,7 @@ impl KeyTracking {
 
     /// Builds the invalidations for a committed write to `keys`. `notes` identifies the writes made
     /// by `NOLOOP` clients, which are not notified of their own changes.
-    pub fn invalidate(&self, mut keys: Vec<&[u8]>, notes: &[BatchNote]) -> Publication {
+    pub fn invalidate(&self, mut keys: Vec<&[u8]>, notes: &[BatchAnnotation]) -> Publication {
         let mut publication = Publication::default();
         if self.is_flushing.load(Ordering::Relaxed) {
             return publication;
@@ -320,12 +320,12 @@ struct Writes<'k> {
 }
 
 impl<'k> Writes<'k> {
-    fn count(keys: &[&'k [u8]], notes: &'k [BatchNote]) -> Writes<'k> {
+    fn count(keys: &[&'k [u8]], notes: &'k [BatchAnnotation]) -> Writes<'k> {
         let mut by_key = HashMap::new();
         let mut by_author = HashMap::new();
         let mut authors = HashSet::new();
         for note in notes {
-            if let BatchNote::Author { client, key } = note {
+            if let BatchAnnotation::Author { client, key } = note {
                 *by_author.entry((*client, &**key)).or_insert(0) += 1;
                 authors.insert(*client);
             }
@@ -493,7 +493,7 @@ mod tests {
             let forgotten = forgotten.map(|key: &str| (1, key.to_owned()));
             assert_eq!(reported(&read(&tracking, &clients[0], key)), Vec::from_iter(forgotten));
         }
-        assert_eq!(tracking.size(), TrackingSize { keys: 2, items: 2, prefixes: 0 });
+        assert_eq!(tracking.size(), TrackingStats { keys: 2, items: 2, prefixes: 0 });
     }
 
     #[test]
@@ -504,7 +504,7 @@ mod tests {
             tracking.start(client, None);
             tracking.add_prefix(client.id, b"user:");
         }
-        let note = BatchNote::Author { client: clients[0].id, key: b"user:1"[..].into() };
+        let note = BatchAnnotation::Author { client: clients[0].id, key: b"user:1"[..].into() };
         let keys: Vec<&[u8]> = vec![b"user:2", b"user:1", b"x"];
         let publication = tracking.invalidate(keys, std::slice::from_ref(&note));
         assert_eq!(
@@ -560,9 +560,9 @@ mod tests {
         let keys: Vec<&[u8]> = names.iter().map(String::as_bytes).collect();
         tracking.track_reads(clients[0].id, keys.iter().copied(), None);
         let author = clients[0].id;
-        let notes: Vec<BatchNote> = keys
+        let notes: Vec<BatchAnnotation> = keys
             .iter()
-            .map(|key| BatchNote::Author { client: author, key: (*key).into() })
+            .map(|key| BatchAnnotation::Author { client: author, key: (*key).into() })
             .collect();
         assert!(reported(&tracking.invalidate(keys, &notes)).is_empty());
     }
@@ -573,8 +573,8 @@ mod tests {
         let clients = clients(2);
         tracking.start(&clients[0], None);
         let author = clients[0].id;
-        let commit = |notes: &[BatchNote]| reported(&tracking.invalidate(vec![b"a"], notes));
-        let own = [BatchNote::Author { client: author, key: b"a"[..].into() }];
+        let commit = |notes: &[BatchAnnotation]| reported(&tracking.invalidate(vec![b"a"], notes));
+        let own = [BatchAnnotation::Author { client: author, key: b"a"[..].into() }];
         tracking.record_own_write(author, b"a");
         read(&tracking, &clients[0], "a");
         assert!(commit(&own).is_empty());

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use aryavarth_acl::Login;
-use aryavarth_keyspace::{ReadFrom, RequestOrigin};
+use aryavarth_keyspace::{ReadPreference, RequestOrigin};
 use aryavarth_topology::Database;
 
 use super::{ReplyMode, Session};
@@ -14,7 +14,7 @@ pub struct DetachedSession {
     login: Login,
     sender: RequestOrigin,
     database: Database,
-    reads: ReadFrom,
+    reads: ReadPreference,
     replies: ReplyMode,
     tracking: Option<TrackingMode>,
 }
@@ -28,11 +28,11 @@ impl DetachedSession {
             database: session.database,
             reads: session.reads,
             replies: session.replies,
-            tracking: session.tracking(),
+            tracking: session.tracking_mode(),
         }
     }
 
-    pub fn sender(&self) -> RequestOrigin {
+    pub fn request_origin(&self) -> RequestOrigin {
         self.sender
     }
 
@@ -42,10 +42,10 @@ impl DetachedSession {
         let mut session = Session::new(Arc::clone(&self.client), self.login.clone());
         session.sender = self.sender;
         (session.reads, session.replies) = (self.reads, self.replies);
-        session.receiver = self.tracking.map(PushState::only_tracking);
-        session.select(self.database);
+        session.receiver = self.tracking.map(PushState::with_tracking_only);
+        session.select_database(self.database);
         let result = work(&mut session);
-        session.select(self.database);
+        session.select_database(self.database);
         result
     }
 }

@@ -2,7 +2,7 @@
 
 use aryavarth::Term;
 use aryavarth_acl::{AclStore, Login, PasswordDigest};
-use aryavarth_keyspace::ReadFrom;
+use aryavarth_keyspace::ReadPreference;
 use aryavarth_resp::Protocol;
 use aryavarth_topology::Database;
 use serde_json::{Value, json};
@@ -45,12 +45,12 @@ impl SessionHandover {
             "id": session.client.id.0,
             "origin": origin,
             "database": session.database.0,
-            "protocol": session.protocol.number(),
+            "protocol": session.protocol.version_number(),
             "names": [names.name, names.library, names.library_version],
             "user": session.login.cached_user().name(),
             "password": session.login.password().map(ToString::to_string),
             "anonymous": session.login_state == LoginState::Done && session.login.password().is_none(),
-            "forward_port": session.client.flags().is_at_forward_port(),
+            "forward_port": session.client.flags().is_forward_port_client(),
         });
         state.to_string().into_bytes()
     }
@@ -93,21 +93,21 @@ impl SessionHandover {
             .login
             .as_ref()
             .and_then(|(user, digest)| acl.authenticate_digest(user, digest.clone()).ok());
-        let gains_rights = !self.is_anonymous && acl.default_login().needs_no_authentication();
+        let gains_rights = !self.is_anonymous && acl.default_login().is_auth_optional();
         if login.is_none() && gains_rights { Err(LOGIN_REFUSED) } else { Ok(login) }
     }
 
     /// Applies the transferred state to a new session on the leader of `term`.
     pub fn apply(self, session: &mut Session, login: Option<Login>, term: Term) {
         session.bind_to_leader_term(term);
-        session.set_read_preference(ReadFrom::Leader);
+        session.set_read_preference(ReadPreference::Leader);
         session.is_tunnelled = true;
         if self.is_at_forward_port {
-            session.client.flags().mark_at_forward_port();
+            session.client.flags().mark_forward_port_client();
         }
-        session.select(self.database);
+        session.select_database(self.database);
         session.set_protocol(self.protocol);
-        session.client.set_names(|names| {
+        session.client.update_names(|names| {
             *names = ClientNames { user: std::mem::take(&mut names.user), ..self.names };
         });
         if let Some(login) = login {

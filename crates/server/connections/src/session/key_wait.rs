@@ -10,7 +10,7 @@ use aryavarth_topology::Database;
 use aryavarth_write_path::{QueueId, Waiter};
 
 use super::Session;
-use super::waiting::NeededLeadership;
+use super::waiting::RequiredLeadership;
 use crate::clients::{Client, PushState, TrackingMode};
 
 pub struct BlockedOnKeys {
@@ -18,14 +18,14 @@ pub struct BlockedOnKeys {
     pub queue_id: QueueId,
     pub waiter: Arc<Waiter>,
     /// The shard leadership that this node held when the command blocked.
-    pub needed: NeededLeadership,
+    pub needed: RequiredLeadership,
     /// Memory used by the blocked command, in bytes.
     pub(super) memory: usize,
 }
 
 /// The session state that a blocked command needs in order to run on the thread that writes its
 /// key.
-pub struct WaitingSession {
+pub struct BlockedSessionState {
     client: Arc<Client>,
     login: Login,
     protocol: Protocol,
@@ -33,18 +33,18 @@ pub struct WaitingSession {
     tracking: Option<TrackingMode>,
 }
 
-impl WaitingSession {
-    pub fn new(session: &Session) -> WaitingSession {
-        WaitingSession {
+impl BlockedSessionState {
+    pub fn new(session: &Session) -> BlockedSessionState {
+        BlockedSessionState {
             client: Arc::clone(&session.client),
             login: session.login.clone(),
             protocol: session.protocol,
             database: session.database,
-            tracking: session.tracking(),
+            tracking: session.tracking_mode(),
         }
     }
 
-    pub fn from_waiter(waiter: &Waiter) -> &WaitingSession {
+    pub fn from_waiter(waiter: &Waiter) -> &BlockedSessionState {
         waiter.session.downcast_ref().expect("each waiter of a server has a session")
     }
 
@@ -56,7 +56,7 @@ impl WaitingSession {
         // complete reply at once.
         session.sender = RequestOrigin::ForwardingNode;
         (session.protocol, session.database) = (self.protocol, self.database);
-        session.receiver = self.tracking.map(PushState::only_tracking);
+        session.receiver = self.tracking.map(PushState::with_tracking_only);
         session
     }
 
@@ -71,7 +71,7 @@ impl Session {
         &mut self,
         queue_id: QueueId,
         waiter: Arc<Waiter>,
-        needed: NeededLeadership,
+        needed: RequiredLeadership,
     ) {
         self.client.wait_has_timeout.store(waiter.until.is_some(), Ordering::Relaxed);
         self.client.blocked.set_blocked();

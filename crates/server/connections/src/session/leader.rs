@@ -4,7 +4,7 @@
 use aryavarth::Term;
 
 use super::Session;
-use crate::net::NextChunk;
+use crate::net::ChunkPollResult;
 use crate::net::tunnel::Tunnel;
 
 /// How a client is bound to a term of this node's leadership, which determines whether it is
@@ -34,7 +34,7 @@ impl Session {
     }
 
     #[inline]
-    pub fn has_used_leader(&self) -> bool {
+    pub fn has_run_leader_command(&self) -> bool {
         matches!(self.tie, LeaderBinding::Served(_))
     }
 
@@ -46,7 +46,7 @@ impl Session {
 
     /// Records a command that any node can answer, binding a new session to the current term if
     /// this node is the leader. `led_term` returns `None` on a follower.
-    pub fn record_any_node_command(&mut self, led_term: impl FnOnce() -> Option<Term>) {
+    pub fn record_local_command(&mut self, led_term: impl FnOnce() -> Option<Term>) {
         if self.tie == LeaderBinding::None {
             self.tie = led_term().map_or(LeaderBinding::None, LeaderBinding::Greeted);
         }
@@ -55,7 +55,7 @@ impl Session {
     /// Marks the client as an operator, whose connection survives a leader change. Has no effect if
     /// it has already run a command that requires the leader.
     pub fn mark_as_operator(&mut self) {
-        if !self.has_used_leader() {
+        if !self.has_run_leader_command() {
             self.tie = LeaderBinding::Operator;
         }
     }
@@ -76,7 +76,7 @@ impl Session {
 
     /// Switches a follower's session to `tunnel`, so that the leader serves all its further
     /// requests.
-    pub fn enter_tunnel(&mut self, tunnel: Tunnel) {
+    pub fn attach_tunnel(&mut self, tunnel: Tunnel) {
         self.tunnel = Some(tunnel);
     }
 
@@ -88,10 +88,10 @@ impl Session {
     /// Takes any reply bytes that have arrived from the leader. Closes the session if the tunnel
     /// has ended.
     pub fn take_tunnel_replies(&mut self) -> Option<Vec<u8>> {
-        match self.tunnel.as_ref()?.take_available() {
-            NextChunk::Piece(piece) => Some(piece),
-            NextChunk::Later => None,
-            NextChunk::End => {
+        match self.tunnel.as_ref()?.take_available_bytes() {
+            ChunkPollResult::Piece(piece) => Some(piece),
+            ChunkPollResult::Later => None,
+            ChunkPollResult::End => {
                 self.tunnel = None;
                 self.close();
                 None

@@ -14,47 +14,49 @@ use parking_lot::{Mutex, MutexGuard};
 
 use super::Session;
 
-pub struct SessionLoan {
+pub struct SharedSessionHandle {
     session: Arc<Mutex<Session>>,
     /// Memory used by the session state when it was lent, in bytes.
     pub(super) memory: usize,
 }
 
-impl SessionLoan {
+impl SharedSessionHandle {
     pub fn session(&self) -> MutexGuard<'_, Session> {
         self.session.lock()
     }
 
     /// Releases this handle, and returns the session state if the other handle was already
     /// released.
-    pub fn end(self) -> Option<Session> {
+    pub fn release(self) -> Option<Session> {
         Arc::into_inner(self.session).map(Mutex::into_inner)
     }
 }
 
 impl Session {
-    pub fn lend(&mut self) -> SessionLoan {
+    pub fn share_state(&mut self) -> SharedSessionHandle {
         let mut lent = Session::new(Arc::clone(&self.client), self.login.clone());
         (lent.sender, lent.is_tunnelled) = (self.sender, self.is_tunnelled);
         lent.take_state(self);
         let memory = lent.memory_usage();
         let session = Arc::new(Mutex::new(lent));
-        self.loan = Some(SessionLoan { session: Arc::clone(&session), memory });
-        SessionLoan { session, memory }
+        self.loan = Some(SharedSessionHandle { session: Arc::clone(&session), memory });
+        SharedSessionHandle { session, memory }
     }
 
     #[inline]
-    pub fn is_lent(&self) -> bool {
+    pub fn is_state_shared(&self) -> bool {
         self.loan.is_some()
     }
 
     /// Takes back the state that was lent to a transaction, and returns whether there was any to
     /// take back.
-    pub fn end_loan(&mut self) -> bool {
-        let Some(mut lent) = self.loan.take().and_then(SessionLoan::end) else { return false };
+    pub fn reclaim_shared_state(&mut self) -> bool {
+        let Some(mut lent) = self.loan.take().and_then(SharedSessionHandle::release) else {
+            return false;
+        };
         self.take_state(&mut lent);
         // `CLIENT CACHING` applies to a single transaction only.
-        self.end_caching_exception();
+        self.end_caching_override();
         true
     }
 

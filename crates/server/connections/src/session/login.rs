@@ -10,7 +10,7 @@ use super::{LoginState, Session, user_name};
 
 impl Session {
     pub fn log_in(&mut self, login: Login) {
-        self.client.set_names(|names| names.user = user_name(&login));
+        self.client.update_names(|names| names.user = user_name(&login));
         self.login = login;
         self.login_state = LoginState::Done;
     }
@@ -20,9 +20,9 @@ impl Session {
     pub(super) fn log_out(&mut self, default_login: Login) {
         // An unauthenticated client must not be able to extend its login timeout with `RESET`.
         if !self.needs_login() {
-            self.since = clock::monotonic();
+            self.since = clock::monotonic_now();
         }
-        let needs_password = !default_login.needs_no_authentication();
+        let needs_password = !default_login.is_auth_optional();
         self.log_in(default_login);
         if needs_password {
             self.login_state = LoginState::Needed;
@@ -36,9 +36,8 @@ impl Session {
 
     /// Logs the client in if its user no longer needs a password. Returns whether it did.
     pub fn log_in_without_password(&mut self, acl: &AclStore) -> bool {
-        let is_open = self
-            .refresh_user(acl)
-            .is_some_and(|user| user.is_enabled() && user.needs_no_password());
+        let is_open =
+            self.refresh_user(acl).is_some_and(|user| user.is_enabled() && user.is_passwordless());
         if is_open {
             self.login_state = LoginState::Done;
         }
@@ -47,7 +46,7 @@ impl Session {
 
     /// Throttles an address after failed logins. Returns the time until which this attempt must
     /// wait, if any.
-    pub fn delay_login(
+    pub fn throttle_login(
         &mut self,
         acl: &AclStore,
         user: &[u8],
@@ -60,7 +59,7 @@ impl Session {
     }
 
     #[inline]
-    pub fn login(&self) -> &Login {
+    pub fn current_login(&self) -> &Login {
         &self.login
     }
 

@@ -33,18 +33,18 @@ impl Session {
 
     /// Returns the `CLIENT TRACKING` mode, or `None` if tracking is off.
     #[inline]
-    pub fn tracking(&self) -> Option<TrackingMode> {
+    pub fn tracking_mode(&self) -> Option<TrackingMode> {
         self.push_state()?.tracking
     }
 
     /// `CLIENT CACHING`: inverts whether the reads of the next command or transaction are tracked.
-    pub fn begin_caching_exception(&mut self) {
+    pub fn begin_caching_override(&mut self) {
         if let Some(mode) = self.receiver.as_mut().and_then(|it| it.tracking.as_mut()) {
             mode.is_exception = true;
         }
     }
 
-    pub fn end_caching_exception(&mut self) {
+    pub fn end_caching_override(&mut self) {
         if let Some(mode) = self.receiver.as_mut().and_then(|it| it.tracking.as_mut()) {
             mode.is_exception = false;
         }

@@ -2,7 +2,7 @@
 //! that it is receiving.
 
 use super::{ReplyMode, Session};
-use crate::net::{ChunkReceiver, NextChunk};
+use crate::net::{ChunkPollResult, ChunkReceiver};
 
 /// The options that a replica announces with `REPLCONF` before requesting a snapshot.
 #[derive(Clone, Copy, Debug, Default)]
@@ -34,7 +34,7 @@ impl Session {
     }
 
     /// Records the host at which Sentinels can reach the replica.
-    pub fn announce_host(&mut self, host: Box<str>) {
+    pub fn set_announced_host(&mut self, host: Box<str>) {
         self.announced_host = Some(host);
     }
 
@@ -64,9 +64,9 @@ impl Session {
     /// Returns the next chunk of the snapshot or replication stream, if one is ready.
     pub fn next_transfer_chunk(&mut self) -> Option<Vec<u8>> {
         match self.transfer.as_ref()?.next() {
-            NextChunk::Piece(piece) => Some(piece),
-            NextChunk::Later => None,
-            NextChunk::End => {
+            ChunkPollResult::Piece(piece) => Some(piece),
+            ChunkPollResult::Later => None,
+            ChunkPollResult::End => {
                 self.end_transfer();
                 None
             }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use aryavarth_keyspace::RequestOrigin;
-use aryavarth_keyspace::error::{CommandResult, LONG_REPLY};
+use aryavarth_keyspace::error::{CommandResult, REPLY_TOO_LONG};
 
 use super::Session;
 use super::waiting::CommandWaitState;
@@ -22,14 +22,14 @@ pub enum ReplyMode {
     Skip,
 }
 
-/// A copy of the `CLIENT REPLY` mode from the start of a request. [`Session::repeat_request`]
+/// A copy of the `CLIENT REPLY` mode from the start of a request. [`Session::prepare_retry`]
 /// restores the mode if the request is retried.
 pub struct SavedReplyMode(ReplyMode);
 
 /// The session's request origin, saved while a script calls a command. [`Session::end_script_call`]
 /// restores it.
 #[must_use]
-pub struct ScriptCall(RequestOrigin);
+pub struct SavedRequestOrigin(RequestOrigin);
 
 impl Session {
     /// Starts processing a request. If it is a retry, resets `read_at` to the time at which it was
@@ -51,7 +51,7 @@ impl Session {
     /// Prepares to retry a request, restoring the reply mode and read time so that it only counts
     /// once.
     #[inline]
-    pub fn repeat_request(&mut self, request: SavedReplyMode, read_at: Duration) {
+    pub fn prepare_retry(&mut self, request: SavedReplyMode, read_at: Duration) {
         self.replies = request.0;
         self.read_at = Some(read_at);
     }
@@ -75,16 +75,16 @@ impl Session {
     /// Prepares the session for a command called from a script. The sender is treated as a
     /// forwarding node because the script needs the complete reply.
     #[inline]
-    pub fn begin_script_call(&mut self) -> ScriptCall {
+    pub fn begin_script_call(&mut self) -> SavedRequestOrigin {
         let sender = self.sender;
         if sender == RequestOrigin::Client {
             self.sender = RequestOrigin::ForwardingNode;
         }
-        ScriptCall(sender)
+        SavedRequestOrigin(sender)
     }
 
     #[inline]
-    pub fn end_script_call(&mut self, call: ScriptCall) {
+    pub fn end_script_call(&mut self, call: SavedRequestOrigin) {
         self.sender = call.0;
     }
 
@@ -133,7 +133,7 @@ impl Session {
     /// Returns an error instead of disconnecting if another node is waiting for the reply.
     pub fn handle_oversized_reply(&mut self) -> CommandResult {
         if self.sender != RequestOrigin::Client {
-            return Err(LONG_REPLY);
+            return Err(REPLY_TOO_LONG);
         }
         // With `CLIENT REPLY OFF`, the reply would never have been sent, so the connection can stay
         // open.

@@ -5,7 +5,7 @@
 use std::sync::atomic::Ordering::Relaxed;
 
 use aryavarth_acl::Login;
-use aryavarth_keyspace::ReadFrom;
+use aryavarth_keyspace::ReadPreference;
 use aryavarth_resp::Protocol;
 use aryavarth_topology::Database;
 
@@ -17,7 +17,7 @@ pub(super) struct Savepoint {
     protocol: Protocol,
     database: Database,
     replies: ReplyMode,
-    reads: ReadFrom,
+    reads: ReadPreference,
     names: ClientNames,
     no_evict: bool,
     no_touch: bool,
@@ -77,8 +77,8 @@ impl Session {
         } = *saved;
         (self.login, self.replies, self.reads) = (login, replies, reads);
         self.set_protocol(protocol);
-        self.select(database);
-        self.client.set_names(|current| *current = names);
+        self.select_database(database);
+        self.client.update_names(|current| *current = names);
         self.client.no_evict.store(no_evict, Relaxed);
         self.client.flags.no_touch.store(no_touch, Relaxed);
         toggled

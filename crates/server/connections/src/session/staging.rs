@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use aryavarth_keyspace::error::CommandResult;
-use aryavarth_keyspace::memory::{ClientMemory, HeldMemory};
+use aryavarth_keyspace::memory::{ClientMemory, OwnedMemoryCharge};
 use aryavarth_topology::Database;
 use aryavarth_types::catalog::CatalogEntry;
 use parking_lot::Mutex;
@@ -41,7 +41,7 @@ pub struct StagedDataset {
 struct Parts {
     bytes: Vec<u8>,
     /// The reservation that charges the buffered bytes to client memory.
-    memory: Option<HeldMemory>,
+    memory: Option<OwnedMemoryCharge>,
 }
 
 impl StagedDataset {
@@ -63,7 +63,7 @@ impl StagedDataset {
         self.bytes.load(Ordering::Relaxed)
     }
 
-    pub fn longest_command(&self) -> u64 {
+    pub fn max_command_size(&self) -> u64 {
         self.longest.load(Ordering::Relaxed)
     }
 
@@ -95,14 +95,14 @@ impl StagedDataset {
     pub fn buffer_part(&self, bytes: &[u8], memory: &Arc<ClientMemory>) {
         let mut parts = self.parts.lock();
         parts.memory = None;
-        parts.memory = Some(memory.hold(parts.bytes.len() + bytes.len()));
+        parts.memory = Some(memory.charge_owned(parts.bytes.len() + bytes.len()));
         parts.bytes.extend_from_slice(bytes);
     }
 
     /// Passes the buffered bytes to `load` along with the selected database, which `load` updates.
     /// The bytes stay charged to client memory until `load` returns, to account for the copy that
     /// it makes.
-    pub fn load_parts<R>(&self, load: impl FnOnce(Vec<u8>, &mut Database) -> R) -> R {
+    pub fn load_buffered_parts<R>(&self, load: impl FnOnce(Vec<u8>, &mut Database) -> R) -> R {
         let mut database = self.database.lock();
         let Parts { bytes, memory: _memory } = std::mem::take(&mut *self.parts.lock());
         load(bytes, &mut database)
@@ -139,12 +139,12 @@ impl Session {
         self.staging = Some(staging);
     }
 
-    pub fn staging(&self) -> Option<&Arc<StagedDataset>> {
+    pub fn staged_dataset(&self) -> Option<&Arc<StagedDataset>> {
         self.staging.as_ref()
     }
 
     /// Detaches the replacement so that it can be committed or aborted, and stops its idle timer.
-    pub fn take_staging(&mut self) -> Option<Arc<StagedDataset>> {
+    pub fn take_staged_dataset(&mut self) -> Option<Arc<StagedDataset>> {
         self.staging.take().inspect(|staging| staging.stop_idle_timer())
     }
 }

@@ -48,7 +48,7 @@ impl Transaction {
     }
 
     /// Returns whether any queued command has `flag`.
-    pub fn any_has_flag(&self, flag: Flags) -> bool {
+    pub fn has_command_with_flag(&self, flag: Flags) -> bool {
         self.commands().any(|(spec, _)| spec.flags.contains(flag))
     }
 
@@ -123,12 +123,12 @@ impl Session {
     /// Returns the database that the next command will use, taking any queued `SELECT` into
     /// account.
     #[inline]
-    pub fn next_database(&self) -> Database {
+    pub fn effective_database(&self) -> Database {
         self.transaction().and_then(|it| it.selected).unwrap_or(self.database)
     }
 
     /// Passes the queued commands to `check`, as if they were being queued in a new transaction.
-    pub fn check_queued(
+    pub fn check_queued_commands(
         &mut self,
         mut check: impl FnMut(&mut Session, &'static CommandSpec, Args<'_>) -> CommandResult,
     ) -> CommandResult {

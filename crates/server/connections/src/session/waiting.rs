@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use aryavarth::Term;
-use aryavarth_keyspace::handles::tally::RequestEventTally;
+use aryavarth_keyspace::handles::tally::RequestEventDeduplicator;
 use aryavarth_topology::ShardId;
 
 /// Maximum number of times that records are fetched from disk for one request. A request may need
@@ -15,7 +15,7 @@ const MAX_FETCHES: u8 = 32;
 
 /// The shard leadership that must still hold for a command to run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NeededLeadership {
+pub enum RequiredLeadership {
     /// No leadership is needed, because the command has no keys or the server is standalone.
     None,
     /// This node must still lead the given shard in the given term.
@@ -52,10 +52,10 @@ pub struct CommandWaitState {
     /// Number of times that the command has waited for a corrupt record to be repaired.
     repairs: u8,
     /// The statistics already recorded by earlier attempts of the command.
-    tally: RequestEventTally,
+    tally: RequestEventDeduplicator,
     /// Set if the simulation delayed the command after admitting it.
     #[cfg(feature = "simulated-cluster")]
-    delayed: Option<NeededLeadership>,
+    delayed: Option<RequiredLeadership>,
 }
 
 impl CommandWaitState {
@@ -68,7 +68,7 @@ impl CommandWaitState {
         self.watched = 0;
         self.fetches = 0;
         self.repairs = 0;
-        self.tally = RequestEventTally::default();
+        self.tally = RequestEventDeduplicator::default();
     }
 
     /// Records a wait for a corrupt record's repair, and returns the number of earlier such waits.
@@ -79,39 +79,39 @@ impl CommandWaitState {
     }
 
     /// Starts or continues waiting for a leader, and returns how long the command has waited.
-    pub fn wait_for_leader(&mut self, now: Duration) -> Duration {
+    pub fn record_leader_wait(&mut self, now: Duration) -> Duration {
         now.saturating_sub(*self.since.get_or_insert(now))
     }
 
     /// Stores the current route change counter and returns its previous value.
-    pub fn replace_route_changes(&mut self, count: u32) -> u32 {
+    pub fn swap_route_change_count(&mut self, count: u32) -> u32 {
         std::mem::replace(&mut self.route_changes, count)
     }
 
     /// Returns how long the command has been waiting for a leader, or `None` if it is not waiting.
-    pub fn time_without_leader(&self, now: Duration) -> Option<Duration> {
+    pub fn leader_wait_time(&self, now: Duration) -> Option<Duration> {
         self.since.map(|since| now.saturating_sub(since))
     }
 
     #[inline]
-    pub fn end_wait_for_leader(&mut self) {
+    pub fn end_leader_wait(&mut self) {
         self.since = None;
     }
 
     /// Makes later attempts of the command lock the follower's records.
     #[inline]
-    pub fn require_records_lock(&mut self) {
+    pub fn require_replica_lock(&mut self) {
         self.reads_elements = true;
     }
 
     #[inline]
-    pub fn needs_records_lock(&self) -> bool {
+    pub fn needs_replica_lock(&self) -> bool {
         self.reads_elements
     }
 
     /// Records that `WATCH` was interrupted after `passed` keys, so that its next attempt resumes
     /// from there.
-    pub fn interrupt_watch(&mut self, passed: usize) {
+    pub fn save_watch_progress(&mut self, passed: usize) {
         self.watched = passed;
     }
 
@@ -122,22 +122,22 @@ impl CommandWaitState {
     /// Saves the statistics recorded by a rolled-back attempt, so that the retry does not count
     /// them twice.
     #[inline]
-    pub fn record_rolled_back_run(&mut self, tally: RequestEventTally) {
-        self.tally = tally.for_next_run();
+    pub fn save_stats_for_retry(&mut self, tally: RequestEventDeduplicator) {
+        self.tally = tally.for_retry();
     }
 
     #[inline]
-    pub fn event_tally(&self) -> RequestEventTally {
+    pub fn saved_stats(&self) -> RequestEventDeduplicator {
         self.tally
     }
 
     /// Counts one round of fetching records from disk for the command.
-    pub fn record_fetch(&mut self) {
+    pub fn record_disk_fetch(&mut self) {
         self.fetches += 1;
     }
 
     #[inline]
-    pub fn has_fetched(&self) -> bool {
+    pub fn has_fetched_from_disk(&self) -> bool {
         self.fetches > 0
     }
 
@@ -155,7 +155,7 @@ impl CommandWaitState {
     }
 
     /// Starts waiting for confirmation that this node may serve `shard`.
-    pub fn request_confirmation(&mut self, shard: ShardId) -> Arc<LeadershipConfirmation> {
+    pub fn request_leader_confirmation(&mut self, shard: ShardId) -> Arc<LeadershipConfirmation> {
         let confirmation =
             Arc::new(LeadershipConfirmation { shard, is_given: AtomicBool::new(false) });
         self.confirmation = Some(Arc::clone(&confirmation));
@@ -163,7 +163,7 @@ impl CommandWaitState {
     }
 
     /// Consumes the requested confirmation, and returns whether it was granted for `shard`.
-    pub fn take_confirmation(&mut self, shard: ShardId) -> bool {
+    pub fn take_leader_confirmation(&mut self, shard: ShardId) -> bool {
         self.confirmation.take().is_some_and(|confirmation| {
             confirmation.shard == shard && confirmation.is_given.load(Ordering::Acquire)
         })
@@ -178,7 +178,7 @@ pub struct LeadershipConfirmation {
 }
 
 impl LeadershipConfirmation {
-    pub fn grant(&self) {
+    pub fn mark_confirmed(&self) {
         self.is_given.store(true, Ordering::Release);
     }
 }
@@ -186,11 +186,11 @@ impl LeadershipConfirmation {
 #[cfg(feature = "simulated-cluster")]
 impl CommandWaitState {
     /// Marks an admitted command as delayed, saving the leadership under which it was admitted.
-    pub fn mark_delayed(&mut self, needed: NeededLeadership) {
+    pub fn mark_delayed(&mut self, needed: RequiredLeadership) {
         self.delayed = Some(needed);
     }
 
-    pub fn end_delay(&mut self) -> Option<NeededLeadership> {
+    pub fn clear_delayed(&mut self) -> Option<RequiredLeadership> {
         self.delayed.take()
     }
 }

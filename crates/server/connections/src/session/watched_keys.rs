@@ -27,7 +27,7 @@ pub struct WatchedKey {
 
 /// Identifies `WATCH` state that is held on another node.
 #[derive(Clone, Copy, Debug)]
-pub struct WatchTicket {
+pub struct RemoteWatchId {
     pub node: NodeId,
     pub number: u64,
 }
@@ -35,10 +35,10 @@ pub struct WatchTicket {
 /// A handle to the `WATCH` state that another node holds for this client. It is shared with the
 /// task that forwards the `WATCH`, and is empty if that state has been lost.
 #[derive(Clone, Debug, Default)]
-pub struct RemoteWatch(Arc<Mutex<Option<WatchTicket>>>);
+pub struct RemoteWatch(Arc<Mutex<Option<RemoteWatchId>>>);
 
 impl RemoteWatch {
-    pub fn set(&self, ticket: WatchTicket) {
+    pub fn set(&self, ticket: RemoteWatchId) {
         *self.0.lock() = Some(ticket);
     }
 }
@@ -79,11 +79,11 @@ impl WatchedKeys {
 
     /// Takes the ticket that identifies this client's `WATCH` state on another node, if any. The
     /// caller must either use or release that state.
-    pub fn take_ticket(&self) -> Option<WatchTicket> {
+    pub fn take_remote_watch(&self) -> Option<RemoteWatchId> {
         self.remote.as_ref()?.0.lock().take()
     }
 
-    pub fn parking_id(&self) -> Option<u64> {
+    pub fn saved_watch_id(&self) -> Option<u64> {
         self.parking
     }
 
@@ -150,28 +150,28 @@ impl Session {
 
     /// Arranges for the `WATCH` state to be saved under the ID `number` when this session closes,
     /// so that a later session can resume it.
-    pub fn park_watch_as(&mut self, number: u64) {
+    pub fn save_watch_on_close(&mut self, number: u64) {
         self.watched.parking = Some(number);
     }
 
     /// Takes the watched keys and their modification flag. The caller must unregister them from the
     /// write path.
-    pub fn take_watched(&mut self) -> (WatchedKeys, WatchFlag) {
+    pub fn take_watched_keys(&mut self) -> (WatchedKeys, WatchFlag) {
         self.client.watched.store(0, Ordering::Relaxed);
         (std::mem::take(&mut self.watched), std::mem::take(&mut self.watch_flag))
     }
 
-    /// Continues a watch that was [taken](Session::take_watched) from an earlier session.
+    /// Continues a watch that was [taken](Session::take_watched_keys) from an earlier session.
     pub fn resume_watch(&mut self, (watched, flag): (WatchedKeys, WatchFlag)) {
         self.watched = watched.unparked();
         self.watch_flag = flag;
     }
 
     /// Records that another node is watching `keys`, which must not be empty.
-    pub fn watch_remotely(&mut self, keys: Args<'_>, queue_id: QueueId) -> RemoteWatch {
+    pub fn register_remote_watch(&mut self, keys: Args<'_>, queue_id: QueueId) -> RemoteWatch {
         // This node cannot see writes to remotely watched keys. Mark them as modified, so that the
         // transaction cannot run locally.
-        self.watch_flag.raise();
+        self.watch_flag.trigger();
         self.client.watched.fetch_add(keys.len(), Ordering::Relaxed);
         self.watched.insert_remote(self.database, keys, queue_id)
     }

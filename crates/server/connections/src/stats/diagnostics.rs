@@ -65,7 +65,7 @@ impl Diagnostics {
     /// arguments as `SLOWLOG` shows them.
     pub fn record_slow_write(&self, wait: Duration, client: &Client, words: OwnedRequest) {
         if self.config.hot_settings().slowlog_threshold().is_some_and(|from| wait >= from) {
-            self.record_slow_command(wait, slow_command(client, words));
+            self.record_slow_command(wait, new_slowlog_entry(client, words));
         }
     }
 
@@ -87,11 +87,11 @@ impl Diagnostics {
 
 /// Creates a `SLOWLOG` entry. Its ID, duration and command name are filled in later, once the
 /// command is known to be slow.
-pub fn slow_command(client: &Client, words: OwnedRequest) -> SlowCommand {
+pub fn new_slowlog_entry(client: &Client, words: OwnedRequest) -> SlowCommand {
     let names = client.names();
     SlowCommand {
         id: 0,
-        at: clock::wall().as_secs(),
+        at: clock::wall_clock_now().as_secs(),
         took: Duration::ZERO,
         command: "",
         args: words,

@@ -99,5 +99,5 @@ impl EventLog {
 }
 
 fn permit(limit: &RateLimit) -> Option<Permit> {
-    limit.permit(clock::monotonic())
+    limit.try_acquire(clock::monotonic_now())
 }

@@ -10,7 +10,7 @@ use aryavarth_resp::{Args, OwnedRequest};
 use aryavarth_settings::HotSettings;
 use parking_lot::Mutex;
 
-use crate::stats::redact::redacted;
+use crate::stats::redact::redacted_argument;
 
 /// Maximum number of samples kept per latency event, as in Redis.
 const SAMPLES: usize = 160;
@@ -40,7 +40,8 @@ pub struct LatencyMonitor {
 impl LatencyMonitor {
     /// Records a slow event. Only the longest delay of each second is kept.
     pub fn record(&self, event: &'static str, took: Duration) {
-        let sample = Sample { at: clock::wall().as_secs(), millis: took.as_millis() as u64 };
+        let sample =
+            Sample { at: clock::wall_clock_now().as_secs(), millis: took.as_millis() as u64 };
         let mut events = self.events.lock();
         let series = events.entry(event).or_default();
         series.longest = series.longest.max(sample.millis);
@@ -87,7 +88,7 @@ pub struct SlowCommand {
 
 impl SlowCommand {
     /// Redacts all arguments, leaving only the command's name.
-    pub fn hide_arguments(&mut self) {
+    pub fn redact_arguments(&mut self) {
         let words = self.command.split('|').chain(["(redacted)"]);
         self.args = OwnedRequest::from_arguments(words.map(str::as_bytes));
     }
@@ -105,16 +106,22 @@ pub fn slowlog_arguments(
     let bytes = args.total_bytes().min(most.saturating_mul(longest));
     let mut words = OwnedRequest::with_capacity(shown + 1, bytes);
     for (at, word) in args.iter().take(shown).enumerate() {
-        let word = redacted(command, args, at).unwrap_or(word);
+        let word = redacted_argument(command, args, at).unwrap_or(word);
         match word.split_at_checked(longest) {
             Some((start, rest)) if !rest.is_empty() => {
-                words.push([start, format!("... ({} more bytes)", rest.len()).as_bytes()]);
+                words.push_concatenated([
+                    start,
+                    format!("... ({} more bytes)", rest.len()).as_bytes(),
+                ]);
             }
-            _ => words.push([word, b""]),
+            _ => words.push_concatenated([word, b""]),
         }
     }
     if shown < args.len() {
-        words.push([format!("... ({} more arguments)", args.len() - shown).as_bytes(), b""]);
+        words.push_concatenated([
+            format!("... ({} more arguments)", args.len() - shown).as_bytes(),
+            b"",
+        ]);
     }
     words
 }
@@ -139,7 +146,7 @@ impl SlowLog {
     }
 
     /// Returns up to `count` of the most recent entries, newest first.
-    pub fn newest(&self, count: usize) -> Vec<SlowCommand> {
+    pub fn latest_entries(&self, count: usize) -> Vec<SlowCommand> {
         let commands = self.commands.lock();
         commands.iter().take(count).cloned().collect()
     }

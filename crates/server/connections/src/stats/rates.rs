@@ -30,11 +30,11 @@ pub struct Rates {
 
 /// A sliding window of recent totals, from which rates are computed.
 #[derive(Debug, Default)]
-pub struct Sampler {
+pub struct RateSampler {
     looks: VecDeque<(Duration, ServerTotals)>,
 }
 
-impl Sampler {
+impl RateSampler {
     /// Records a sample of the totals at the monotonic time `now`.
     pub fn add(&mut self, now: Duration, counts: ServerTotals) {
         if self.looks.len() == WINDOW_SAMPLES {
@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn rates_cover_only_the_most_recent_samples() {
-        let mut sampler = Sampler::default();
+        let mut sampler = RateSampler::default();
         assert_eq!(sampler.rates(), Rates::default());
         for look in 0..100 {
             let commands = if look < 50 { 0 } else { (look - 50) * 30 };

@@ -1,13 +1,17 @@
 //! Redacts passwords, ACL rules and `rename-command` aliases from requests before they are logged.
 
-use aryavarth_acl::spec::{CommandSpec, Properties, SpecialCommand};
+use aryavarth_acl::spec::{CommandProperties, CommandSpec, SpecialCommand};
 use aryavarth_resp::Args;
 use aryavarth_settings::is_secret;
 
 const REDACTED: &[u8] = b"(redacted)";
 
 /// Returns the replacement for the argument at index `number`, or `None` if it is safe to show.
-pub fn redacted(command: &CommandSpec, args: Args<'_>, number: usize) -> Option<&'static [u8]> {
+pub fn redacted_argument(
+    command: &CommandSpec,
+    args: Args<'_>,
+    number: usize,
+) -> Option<&'static [u8]> {
     if number > 0 {
         return is_hidden(command, args, number).then_some(REDACTED);
     }
@@ -23,8 +27,8 @@ fn is_hidden(command: &CommandSpec, args: Args<'_>, number: usize) -> bool {
         SpecialCommand::ConfigSet => number >= 3 && number % 2 == 1 && is_secret(&args[number - 1]),
         _ => {
             number >= 2
-                && command.has(Properties::MANAGES_USERS)
-                && !command.has(Properties::HAS_NO_SECRETS)
+                && command.has_property(CommandProperties::MANAGES_USERS)
+                && !command.has_property(CommandProperties::HAS_NO_SECRETS)
         }
     }
 }

@@ -66,7 +66,7 @@ pub(super) fn push(bytes: usize, write: impl FnOnce() -> io::Result<()> + Send +
 ///
 /// This is for the few messages that the server prints outside its log, such as the startup banner.
 /// They are never dropped.
-pub fn print_in_order(print: impl FnOnce() + Send + 'static) {
+pub fn enqueue_print(print: impl FnOnce() + Send + 'static) {
     let write = move || {
         print();
         Ok(())

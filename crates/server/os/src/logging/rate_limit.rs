@@ -32,7 +32,7 @@ impl RateLimit {
     }
 
     /// Returns a permit to log one line, or `None` if the line must be suppressed.
-    pub fn permit(&self, now: Duration) -> Option<Permit> {
+    pub fn try_acquire(&self, now: Duration) -> Option<Permit> {
         let mut usage = self.usage.lock();
         let restored_at = usage.restored_at.max(now) + self.interval;
         if restored_at > now + self.interval * self.burst {
@@ -53,7 +53,7 @@ mod tests {
     fn a_burst_is_followed_by_one_line_in_each_interval() {
         let limit = RateLimit::new(3, Duration::from_secs(10));
         let lines = |second, count| -> Vec<Option<u64>> {
-            let permits = (0..count).filter_map(|_| limit.permit(Duration::from_secs(second)));
+            let permits = (0..count).filter_map(|_| limit.try_acquire(Duration::from_secs(second)));
             permits.map(|permit| permit.suppressed).collect()
         };
         assert_eq!(lines(100, 5), [None, None, None]);

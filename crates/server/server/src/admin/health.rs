@@ -10,7 +10,7 @@ use aryavarth_topology::{META_GROUP, Mode};
 use aryavarth_write_path::BatchError;
 
 use super::ServerSlot;
-use crate::search::status::startup_readiness_problem;
+use crate::search::status::startup_not_ready_reason;
 use crate::server::Server;
 
 /// Maximum number of shards listed individually in a health message.
@@ -70,8 +70,8 @@ impl Health {
             server
                 .cluster
                 .as_deref()
-                .and_then(cluster_problem)
-                .or_else(|| startup_readiness_problem(server))
+                .and_then(cluster_not_ready_reason)
+                .or_else(|| startup_not_ready_reason(server))
         })
     }
 
@@ -88,13 +88,13 @@ impl Health {
         let Some(server) = server.upgrade() else {
             return Health { phase: LifecyclePhase::Ending, trouble: None, problem: None };
         };
-        if server.data.shutdown().is_requested() {
+        if server.data.shutdown_signal().is_requested() {
             let problem = server.shutdown_reason().map(ToString::to_string);
             return Health { phase: LifecyclePhase::Ending, trouble: None, problem };
         }
         // This comes before all checks that take locks, because the stuck thread may hold one of
         // them.
-        if let Some(stall) = server.watchdog.stall() {
+        if let Some(stall) = server.watchdog.current_stall() {
             let trouble = Some(HealthIssue::Stalled(stall));
             return Health {
                 phase: LifecyclePhase::Serving,
@@ -102,13 +102,13 @@ impl Health {
                 problem: Some(stall.to_string()),
             };
         }
-        if server.loading.refuses_clients() {
+        if server.loading.is_rejecting_clients() {
             return Health { phase: LifecyclePhase::Starting, trouble: None, problem: None };
         }
         let problem = find_problem(&server);
         let of_backup =
-            || server.backups.problem(&server.config.snapshot()).map(HealthIssue::Backup);
-        let of_save = || save_problem(&server).map(HealthIssue::Save);
+            || server.backups.health_warning(&server.config.snapshot()).map(HealthIssue::Backup);
+        let of_save = || last_save_error(&server).map(HealthIssue::Save);
         let trouble = storage_issue(&server).or_else(of_backup).or_else(of_save);
         Health { phase: LifecyclePhase::Serving, trouble, problem }
     }
@@ -147,17 +147,18 @@ impl Health {
 
 /// Returns the reason why clients should avoid this node, if any: it has not joined a cluster, some
 /// of its replicas are stopped or leaderless, or it is still catching up.
-pub(crate) fn cluster_problem(cluster: &ClusterHandle) -> Option<String> {
+pub(crate) fn cluster_not_ready_reason(cluster: &ClusterHandle) -> Option<String> {
     let view = cluster.views.latest_view();
-    if cluster.awaits_init() {
+    if cluster.is_awaiting_init() {
         return Some(NodeError::AwaitsInit.to_string());
     }
     if view.redis_view().is_none() {
         return Some("node belongs to no cluster yet".to_owned());
     }
     let mode = view.topology.as_ref().map_or(Mode::Sharded, |topology| topology.mode());
-    let replicas = |count: usize| mode.choose(format!("{count} replicas"), "replica".to_owned());
-    let is_stopped = |group: &Group| group.leadership().borrow().role == Role::Stopped;
+    let replicas =
+        |count: usize| mode.select_by_mode(format!("{count} replicas"), "replica".to_owned());
+    let is_stopped = |group: &Group| group.watch_leadership().borrow().role == Role::Stopped;
     let stopped = cluster.shards.groups().filter(|(_, group)| is_stopped(group)).count();
     if stopped > 0 {
         let member = cluster.member();
@@ -175,7 +176,7 @@ pub(crate) fn cluster_problem(cluster: &ClusterHandle) -> Option<String> {
         .filter(|(_, group)| !cluster.has_live_leader(group))
         .map(|(shard, _)| shard.to_string())
         .collect();
-    let behind = cluster.member().map_or(0, |member| member.replicas_behind());
+    let behind = cluster.member().map_or(0, |member| member.lagging_replica_count());
     let are_few = leaderless.len() <= MAX_NAMED;
     let has_majorities = cluster.shards.groups().all(|(shard, _)| view.has_reachable_quorum(shard));
     let is_misconfigured = view.summary.unreachable.iter().any(|it| it.cause.is_misconfiguration());
@@ -185,17 +186,20 @@ pub(crate) fn cluster_problem(cluster: &ClusterHandle) -> Option<String> {
         (false, false) => format!(": {LOST_MAJORITY_ADVICE}"),
     };
     match leaderless.len() {
-        0 if behind > 0 => {
-            Some(format!("{} {} yet to catch up", replicas(behind), mode.choose("have", "has")))
-        }
-        0 if cluster.is_behind_others() => {
-            let what = mode.choose("replicas behind their leaders", "behind the leader");
+        0 if behind > 0 => Some(format!(
+            "{} {} yet to catch up",
+            replicas(behind),
+            mode.select_by_mode("have", "has")
+        )),
+        0 if cluster.is_lagging_behind_peers() => {
+            let what = mode.select_by_mode("replicas behind their leaders", "behind the leader");
             Some(format!("{what}; see `aryavarth cluster status`"))
         }
         0 => {
             let mut shards = cluster.shards.groups().filter(|(shard, _)| *shard != META_GROUP);
-            let (shard, _) = shards.find(|(_, group)| cluster.is_cut_off_from_leader(group))?;
-            let leader = mode.choose(format!("leader of shard {shard}"), "leader".to_owned());
+            let (shard, _) = shards.find(|(_, group)| cluster.is_partitioned_from_leader(group))?;
+            let leader =
+                mode.select_by_mode(format!("leader of shard {shard}"), "leader".to_owned());
             Some(format!("{leader} unreachable from this node"))
         }
         _ if mode == Mode::Replicated => Some(format!("no leader{advice}")),
@@ -205,7 +209,7 @@ pub(crate) fn cluster_problem(cluster: &ClusterHandle) -> Option<String> {
 }
 
 /// Returns why the RDB file or the append-only files were not written, if their last save failed.
-pub(super) fn save_problem(server: &Server) -> Option<String> {
+pub(super) fn last_save_error(server: &Server) -> Option<String> {
     let of_rewrite = || {
         let text = "save failing: append-only files not written; the log has the cause";
         server.primary.rewrites.status().has_failed.then(|| text.to_owned())

@@ -42,14 +42,14 @@ use prometheus_client::registry::{Registry, Unit};
 pub(super) use shards::follower_lag;
 
 use super::ServerSlot;
-use super::health::{Health, save_problem};
+use super::health::{Health, last_save_error};
 use crate::backup::state::BackupProgress;
 use crate::command::registry;
 use crate::command::server::info;
 use crate::memory_budget;
 use crate::rdb_files::state::Checkpoints;
-use crate::server::{LogState, Server};
-use crate::tls::expiry::Expiry;
+use crate::server::{DurabilityState, Server};
+use crate::tls::expiry::CertificateExpiry;
 
 /// Renders all metrics in the OpenMetrics format. This may block on the disk.
 pub fn render_open_metrics(slot: &ServerSlot) -> Result<String, fmt::Error> {
@@ -82,7 +82,7 @@ impl Collector for ServerCollector {
             "aryavarth_save_failed",
             help,
             None,
-            u64::from(save_problem(&server).is_some()),
+            u64::from(last_save_error(&server).is_some()),
         )?;
         write_cache_metrics(&mut page, &store, &server.stats)?;
         write_client_metrics(&mut page, &server)?;
@@ -200,7 +200,7 @@ impl Page<'_> {
         shape: &BucketLayout,
         histogram: &Histogram,
     ) -> fmt::Result {
-        let counts = histogram.counts();
+        let counts = histogram.bucket_counts();
         let sum = histogram.sum() as f64 * shape.scale;
         let mut encoder = self.describe(name, help, unit, MetricType::Histogram)?;
         let count = counts.iter().sum();
@@ -267,7 +267,7 @@ fn write_health_metrics(page: &mut Page<'_>, health: &Health) -> fmt::Result {
 fn write_watchdog_metrics(page: &mut Page<'_>, watchdog: &Watchdog) -> fmt::Result {
     let help = "Times that a thread or the disk stopped completing work";
     page.counter("aryavarth_stalls", help, None, watchdog.stall_count())?;
-    let cause = watchdog.stall().map(|stall| stall.activity);
+    let cause = watchdog.current_stall().map(|stall| stall.activity);
     let help = "1 while the server is stalled by this cause";
     let mut family = page.describe("aryavarth_stalled", help, None, MetricType::Gauge)?;
     for activity in Activity::ALL {
@@ -278,7 +278,7 @@ fn write_watchdog_metrics(page: &mut Page<'_>, watchdog: &Watchdog) -> fmt::Resu
 }
 
 fn write_command_metrics(page: &mut Page<'_>, stats: &Stats) -> fmt::Result {
-    let totals = registry::all().map(|spec| (spec.full_name, stats.totals(spec.id)));
+    let totals = registry::all().map(|spec| (spec.full_name, stats.command_totals(spec.id)));
     let asked: Vec<(&str, CommandTotals)> =
         totals.filter(|(_, totals)| totals.calls + totals.rejected > 0).collect();
     let ran = || asked.iter().filter(|(_, totals)| totals.calls > 0);
@@ -306,7 +306,7 @@ fn write_command_metrics(page: &mut Page<'_>, stats: &Stats) -> fmt::Result {
         None,
         stats.unknown_command_count(),
     )?;
-    let errors = stats.errors();
+    let errors = stats.error_counts();
     page.counters(
         "aryavarth_errors",
         "Error replies, by the first word of their text",
@@ -334,7 +334,7 @@ fn is_plain(text: &str) -> bool {
     text.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_')
 }
 
-fn write_log_metrics(page: &mut Page<'_>, log: &LogState) -> fmt::Result {
+fn write_log_metrics(page: &mut Page<'_>, log: &DurabilityState) -> fmt::Result {
     let log = &log.metrics;
     page.histogram(
         "aryavarth_sync_duration",
@@ -382,7 +382,7 @@ fn write_cache_metrics(
         store.compressed_bytes,
     )?;
     page.counter("aryavarth_disk_reads", "Disk reads for requests", None, store.disk_reads)?;
-    let requests = stats.data_requests();
+    let requests = stats.data_request_count();
     let waits = stats.server_totals().disk_waits;
     page.counter("aryavarth_data_requests", "Requests that read or write data", None, requests)?;
     page.counter("aryavarth_disk_waits", "Requests that waited for a disk read", None, waits)
@@ -407,7 +407,11 @@ fn write_store_metrics(
     )?;
     let limit = data.config().snapshot().maxmemory.0;
     bytes_of("aryavarth_maxmemory", "Limit of current records; 0 for none", limit)?;
-    bytes_of("aryavarth_index_limit", "Limit of the memory of the index", data.index_memory().1)?;
+    bytes_of(
+        "aryavarth_index_limit",
+        "Limit of the memory of the index",
+        data.index_memory_usage_and_limit().1,
+    )?;
     page.gauge(
         "aryavarth_over_maxmemory",
         "1 while commands that store something are refused because of maxmemory or index-memory",
@@ -424,7 +428,7 @@ fn write_store_metrics(
         "aryavarth_evicted_keys",
         "Keys removed because of maxmemory",
         None,
-        data.evicted_keys(),
+        data.evicted_key_count(),
     )?;
     if let Ok(space) = data.disk_space() {
         page.gauge(
@@ -468,7 +472,7 @@ fn write_store_metrics(
         "aryavarth_checkpoint_age",
         "Time since the last checkpoint that was asked for, or since the start",
         Some(&Unit::Seconds),
-        clock::wall().saturating_sub(saved).as_secs(),
+        clock::wall_clock_now().saturating_sub(saved).as_secs(),
     )
 }
 
@@ -518,10 +522,10 @@ fn write_client_metrics(page: &mut Page<'_>, server: &Arc<Server>) -> fmt::Resul
     page.gauge("aryavarth_client_buffers", "Buffers of all clients", bytes, buffers)?;
     page.counter("aryavarth_network_received", "From clients", bytes, traffic.received)?;
     page.counter("aryavarth_network_sent", "To clients", bytes, traffic.sent)?;
-    let uptime = clock::monotonic().saturating_sub(server.instance.started);
+    let uptime = clock::monotonic_now().saturating_sub(server.instance.started);
     page.gauge("aryavarth_uptime", "Time since the start", seconds, uptime.as_secs_f64())?;
     write_backup_metrics(page, &server.backups, &server.config)?;
-    write_certificate_metrics(page, &server.tls.expiries().all())
+    write_certificate_metrics(page, &server.tls.certificate_expiries().all())
 }
 
 fn write_backup_metrics(
@@ -546,7 +550,10 @@ fn write_backup_metrics(
     page.counter("aryavarth_backup_failures", "Steps of backups that failed", None, failures)
 }
 
-fn write_certificate_metrics(page: &mut Page<'_>, files: &[(&str, Expiry)]) -> fmt::Result {
+fn write_certificate_metrics(
+    page: &mut Page<'_>,
+    files: &[(&str, CertificateExpiry)],
+) -> fmt::Result {
     let seconds = Some(&Unit::Seconds);
     if let Some((_, own)) = files.iter().find(|(setting, _)| *setting == "tls-cert-file") {
         page.gauge(

@@ -40,7 +40,7 @@ mod shards;
 mod status;
 
 #[cfg(feature = "simulated-cluster")]
-pub(crate) use health::cluster_problem;
+pub(crate) use health::cluster_not_ready_reason;
 pub use probe::{fetch_client_addresses, probe_health};
 
 use std::collections::VecDeque;
@@ -91,7 +91,7 @@ impl ServerSlot {
 }
 
 /// A handle to the admin endpoint's thread. Dropping it stops the thread.
-pub struct Admin {
+pub struct AdminEndpoint {
     address: SocketAddr,
     slot: ServerSlot,
     console: Arc<Console>,
@@ -100,21 +100,21 @@ pub struct Admin {
     thread: Option<JoinHandle<()>>,
 }
 
-impl Admin {
+impl AdminEndpoint {
     /// Starts the admin endpoint on `address`. It initially reports that the server is starting.
-    pub fn start(address: SocketAddr) -> Result<Admin> {
-        Admin::answer(listen(address).map_err(refused(address))?)
+    pub fn start(address: SocketAddr) -> Result<AdminEndpoint> {
+        AdminEndpoint::answer(listen(address).map_err(refused(address))?)
     }
 
-    /// Starts the endpoint like [`start`](Admin::start), but tries the following ports if the given
+    /// Starts the endpoint like [`start`](AdminEndpoint::start), but tries the following ports if the given
     /// one is in use. This is meant for the default address.
-    pub fn start_on_free_port(address: SocketAddr) -> Result<Admin> {
+    pub fn start_on_free_port(address: SocketAddr) -> Result<AdminEndpoint> {
         let next = |above| Some(SocketAddr::new(address.ip(), address.port().checked_add(above)?));
         let is_taken = |error: &io::Error| error.kind() == io::ErrorKind::AddrInUse;
         let mut tried = (0..PORTS).filter_map(next).map(listen);
         let free = tried.find(|tried| !tried.as_ref().is_err_and(is_taken));
-        let Some(free) = free else { return Admin::start(address) };
-        let admin = Admin::answer(free.map_err(refused(address))?)?;
+        let Some(free) = free else { return AdminEndpoint::start(address) };
+        let admin = AdminEndpoint::answer(free.map_err(refused(address))?)?;
         if admin.address != address {
             tracing::warn!(
                 taken = %address, address = %admin.address,
@@ -125,7 +125,7 @@ impl Admin {
         Ok(admin)
     }
 
-    fn answer(listener: std::net::TcpListener) -> Result<Admin> {
+    fn answer(listener: std::net::TcpListener) -> Result<AdminEndpoint> {
         let address = listener.local_addr();
         let address = address.map_err(Error::io("ask for the address of a socket"))?;
         if !address.ip().is_loopback() {
@@ -149,7 +149,7 @@ impl Admin {
             .name("aryavarth-admin".to_owned())
             .spawn(move || runtime.block_on(run(listener, router, served, stopped)))
             .map_err(Error::io("start a thread"))?;
-        Ok(Admin { address, slot, console, stop: Some(stop), thread: Some(thread) })
+        Ok(AdminEndpoint { address, slot, console, stop: Some(stop), thread: Some(thread) })
     }
 
     pub fn address(&self) -> SocketAddr {
@@ -165,7 +165,7 @@ impl Admin {
     }
 }
 
-impl Drop for Admin {
+impl Drop for AdminEndpoint {
     fn drop(&mut self) {
         drop(self.stop.take());
         if let Some(thread) = self.thread.take() {
@@ -259,7 +259,7 @@ mod tests {
 
     #[test]
     fn the_endpoint_responds_before_the_server_has_started() {
-        let admin = Admin::start("127.0.0.1:0".parse().unwrap()).unwrap();
+        let admin = AdminEndpoint::start("127.0.0.1:0".parse().unwrap()).unwrap();
         let get = |path: &str| {
             let mut stream = std::net::TcpStream::connect(admin.address()).unwrap();
             write!(stream, "GET {path} HTTP/1.1\r\nHost: x\r\n\r\n").unwrap();
@@ -281,13 +281,13 @@ mod tests {
 
     #[test]
     fn a_server_beside_another_takes_the_next_port() {
-        let first = Admin::start("127.0.0.1:0".parse().unwrap()).unwrap();
-        let second = Admin::start_on_free_port(first.address()).unwrap();
+        let first = AdminEndpoint::start("127.0.0.1:0".parse().unwrap()).unwrap();
+        let second = AdminEndpoint::start_on_free_port(first.address()).unwrap();
         assert!(first.address().port() < second.address().port());
         probe_health(second.address()).unwrap();
-        let asked_for = Admin::start(first.address());
+        let asked_for = AdminEndpoint::start(first.address());
         assert!(matches!(asked_for, Err(Error::Listen { .. })));
-        let nowhere = Admin::start_on_free_port("192.0.2.1:9121".parse().unwrap());
+        let nowhere = AdminEndpoint::start_on_free_port("192.0.2.1:9121".parse().unwrap());
         assert!(matches!(nowhere, Err(Error::Listen { .. })));
     }
 }

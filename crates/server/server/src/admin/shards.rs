@@ -17,7 +17,7 @@ pub(super) fn replica_status_json(cluster: &ClusterHandle, is_sharded: bool) -> 
         cluster.shards.groups().map(|(_, group)| group.status()).collect();
     let led = replicas.iter().filter(|of| of.leadership.role == Role::Leader).count();
     let object = json!({
-        "cluster": topology.map(|topology| topology.cluster().to_string()),
+        "cluster": topology.map(|topology| topology.cluster_id().to_string()),
         "epoch": topology.map(|topology| topology.epoch().0),
         "node": view.myself.map(|node| node.0),
         "summary": view.summary,
@@ -49,7 +49,7 @@ fn replica(status: &GroupStatus) -> Value {
         "last": status.last.map(|last| last.0),
         "committed": status.committed.map(|id| id.index.0),
         "applied": status.applied.map(|id| id.index.0),
-        "unapplied": status.lag(),
+        "unapplied": status.apply_lag(),
         "log_entries": status.retained_entries(),
         "follower_lag": lag,
         "snapshot_bytes": snapshots,

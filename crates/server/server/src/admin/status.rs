@@ -7,7 +7,7 @@ use aryavarth_connections::clients::{Clients, ConnectionEvent};
 use aryavarth_connections::stats::Stats;
 use aryavarth_keyspace::Data;
 use aryavarth_node::ExpiringCertificate;
-use aryavarth_node::status::Problem;
+use aryavarth_node::status::HealthProblem;
 use aryavarth_os::process;
 use aryavarth_settings::LiveConfig;
 use aryavarth_write_path::metrics::Histogram;
@@ -18,9 +18,9 @@ use super::{ServerSlot, shards};
 use crate::backup::state::BackupProgress;
 use crate::command::registry;
 use crate::rdb_files::state::Checkpoints;
-use crate::server::{LogState, Server};
+use crate::server::{DurabilityState, Server};
 use crate::tls::Tls;
-use crate::tls::expiry::Expiry;
+use crate::tls::expiry::CertificateExpiry;
 
 /// Builds the `/status` response. While the server is not running, it only describes the lifecycle
 /// phase and the process.
@@ -64,21 +64,21 @@ fn process_object() -> Value {
 
 fn server_object(server: &Server) -> Map<String, Value> {
     let config = server.config.snapshot();
-    let uptime = clock::monotonic().saturating_sub(server.instance.started);
+    let uptime = clock::monotonic_now().saturating_sub(server.instance.started);
     let object = json!({
         "run_id": server.instance.run_id,
         "uptime_seconds": uptime.as_secs(),
         "directory": config.dir.display().to_string(),
-        "durability": server.durability_text(),
+        "durability": server.describe_durability(),
         "addresses": server.instance.addresses(),
         "tls": certificates(&server.tls),
         "backup": config.backup_to.reveal().map(|_| backup(&server.backups, &server.config)),
-        "save_problem": super::health::save_problem(server),
+        "save_problem": super::health::last_save_error(server),
         "store": store(&server.data, &server.checkpoints),
         "log": log(&server.log),
         "clients": clients(&server.data, &server.clients),
         "commands": commands(&server.stats),
-        "errors": server.stats.errors(),
+        "errors": server.stats.error_counts(),
     });
     let mut object = match object {
         Value::Object(object) => object,
@@ -95,7 +95,7 @@ fn server_object(server: &Server) -> Map<String, Value> {
 
 fn backup(backups: &BackupProgress, config: &LiveConfig) -> Value {
     json!({
-        "problem": backups.problem(&config.snapshot()),
+        "problem": backups.health_warning(&config.snapshot()),
         "history": backups.history_id(),
         "age_seconds": backups.backup_lag().as_secs_f64(),
         "failures": backups.failures.load(Ordering::Relaxed),
@@ -103,15 +103,15 @@ fn backup(backups: &BackupProgress, config: &LiveConfig) -> Value {
 }
 
 fn certificates(tls: &Tls) -> Value {
-    let files = tls.expiries().all();
+    let files = tls.certificate_expiries().all();
     let own = files.iter().find(|(setting, _)| *setting == "tls-cert-file");
-    let file = |(setting, expiry): &(&str, Expiry)| json!({ "setting": setting, "file": expiry.path, "expires": expiry.at.as_secs() });
+    let file = |(setting, expiry): &(&str, CertificateExpiry)| json!({ "setting": setting, "file": expiry.path, "expires": expiry.at.as_secs() });
     let problem = |certificate: &ExpiringCertificate| {
-        let Problem { what, action } = certificate.problem();
+        let HealthProblem { what, action } = certificate.to_problem();
         json!({ "what": what, "action": action, "expired": certificate.has_expired })
     };
     json!({
-        "problems": tls.expiries().expiring().iter().map(problem).collect::<Vec<_>>(),
+        "problems": tls.certificate_expiries().expiring_certificates().iter().map(problem).collect::<Vec<_>>(),
         "certificate_expires": own.map(|(_, expiry)| expiry.at.as_secs()),
         "certificates": files.iter().map(file).collect::<Vec<_>>(),
     })
@@ -141,7 +141,7 @@ fn store(data: &Data, checkpoints: &Checkpoints) -> Value {
     })
 }
 
-fn log(log: &LogState) -> Value {
+fn log(log: &DurabilityState) -> Value {
     let metrics = &log.metrics;
     json!({
         "syncs": metrics.sync_micros.count(),
@@ -178,7 +178,7 @@ fn clients(data: &Data, clients: &Clients) -> Value {
 fn commands(stats: &Stats) -> Value {
     let mut commands = Map::new();
     for spec in registry::all() {
-        let totals = stats.totals(spec.id);
+        let totals = stats.command_totals(spec.id);
         if totals.calls + totals.rejected == 0 {
             continue;
         }

@@ -10,8 +10,8 @@ use std::time::Duration;
 use aryavarth_backup::{BackupSchedule, Error, Result, maintain_backups};
 use aryavarth_topology::ShardId;
 
-use super::led_shard::LedShard;
-use super::shipping::Logs;
+use super::led_shard::ShardBackupSource;
+use super::shipping::LogUploadScheduler;
 use super::state::ShardProgress;
 use super::{BackupDestination, now};
 use crate::rdb_files::ShutdownBehavior;
@@ -24,7 +24,11 @@ const FOREVER: Duration = Duration::from_secs(u32::MAX as u64);
 const ONLY_IF_MISSING: BackupSchedule = BackupSchedule { every: FOREVER, keep: FOREVER };
 
 /// Uploads the remaining changes, and a full backup if they could not be restored without one.
-pub(super) fn run(destination: &BackupDestination, server: &Server, mut logs: Logs) -> Result<()> {
+pub(super) fn finish_backup(
+    destination: &BackupDestination,
+    server: &Server,
+    mut logs: LogUploadScheduler,
+) -> Result<()> {
     if server.loading.is_active() {
         return Err(Error::Server("the replacement of the data is incomplete".to_owned()));
     }
@@ -37,10 +41,10 @@ pub(super) fn run(destination: &BackupDestination, server: &Server, mut logs: Lo
         return Ok(());
     }
     let history = progress.history.ok_or_else(not_started)?;
-    let archive = destination.archive.history(&history);
-    let shard = LedShard::currently_led(server).pop().ok_or_else(not_started)?;
-    let shard = LedShard { at_shutdown: ShutdownBehavior::Continue, ..shard };
-    maintain_backups(&archive, &archive.catalog()?, &shard, ONLY_IF_MISSING, now())?;
+    let archive = destination.archive.scoped_to_history(&history);
+    let shard = ShardBackupSource::for_leader_shards(server).pop().ok_or_else(not_started)?;
+    let shard = ShardBackupSource { at_shutdown: ShutdownBehavior::Continue, ..shard };
+    maintain_backups(&archive, &archive.load_catalog()?, &shard, ONLY_IF_MISSING, now())?;
     // A full backup can be restored only once the log has reached its timestamp.
     ship(destination, server, &mut logs).map(drop)
 }
@@ -49,13 +53,13 @@ pub(super) fn run(destination: &BackupDestination, server: &Server, mut logs: Lo
 fn ship(
     destination: &BackupDestination,
     server: &Server,
-    logs: &mut Logs,
+    logs: &mut LogUploadScheduler,
 ) -> Result<ShardProgress> {
     // An upload excludes changes from the current millisecond, so wait for the clock to advance
     // past the last write.
     std::thread::sleep(Duration::from_millis(2));
-    logs.make_due(ONLY_SHARD);
-    logs.ship_due(destination, server);
+    logs.schedule_upload_now(ONLY_SHARD);
+    logs.upload_due_logs(destination, server);
     let progress = server.backups.shards.lock().get(&ONLY_SHARD).cloned();
     match progress.ok_or_else(not_started)? {
         ShardProgress { error: Some(error), .. } => Err(Error::Server(error)),

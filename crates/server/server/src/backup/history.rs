@@ -30,7 +30,7 @@ fn new_id() -> Result<String> {
 pub(super) fn current_history_id(server: &Server) -> Result<Option<String>> {
     let Some(cluster) = &server.cluster else { return Ok(stored(&server.data)?.map(|(id, _)| id)) };
     let own =
-        || Some(format!("{:016x}", cluster.views.latest_view().topology.as_ref()?.cluster().0));
+        || Some(format!("{:016x}", cluster.views.latest_view().topology.as_ref()?.cluster_id().0));
     Ok(topology_settings::get(cluster, SETTING).or_else(own))
 }
 

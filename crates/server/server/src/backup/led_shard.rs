@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use aryavarth::Term;
 use aryavarth_backup::{
-    BackupEntry, BackupSlotRange, BackupSource, Error, PieceWriter, Result, ShardSnapshotInfo,
-    StreamRead, Watermark,
+    BackupEntry, BackupSlotRange, BackupSource, Error, FullBackupWriter, Result, ShardSnapshotInfo,
+    StreamReadOutcome, Watermark,
 };
 use aryavarth_keyspace::changes::{
-    ChangePage, ChangeQuery, ChangeQueryStart, Position, ReadError, RecordedChange,
+    ChangePage, ChangeQuery, ChangeQueryStart, ChangeStreamPosition, ReadError, RecordedChange,
 };
 use aryavarth_resp::Command;
 use aryavarth_topology::{Database, ShardId, group_name, log_group};
@@ -19,7 +19,7 @@ use aryavarth_write_path::{QueueId, QueueIds};
 
 use super::{format_restore_settings, history};
 use crate::consumers;
-use crate::rdb_files::{Dump, DumpBasis, ShutdownBehavior, is_snapshot_limit_error};
+use crate::rdb_files::{Dump, DumpSource, ShutdownBehavior, is_snapshot_limit_error};
 use crate::server::Server;
 
 /// Maximum number of changes per read of the change stream.
@@ -27,7 +27,7 @@ const PAGE: usize = 10_000;
 /// Delay before retrying while another writer holds the shard's queue.
 const RETRY_DELAY: Duration = Duration::from_millis(10);
 
-pub(super) struct LedShard<'s> {
+pub(super) struct ShardBackupSource<'s> {
     pub server: &'s Server,
     pub id: ShardId,
     /// The term in which this node leads the shard, or `None` on a standalone server.
@@ -38,26 +38,32 @@ pub(super) struct LedShard<'s> {
     pub at_shutdown: ShutdownBehavior,
 }
 
-impl<'s> LedShard<'s> {
+impl<'s> ShardBackupSource<'s> {
     /// Returns the shards that this server currently leads, or an empty list while its data is
     /// being replaced.
-    pub fn currently_led(server: &'s Server) -> Vec<LedShard<'s>> {
+    pub fn for_leader_shards(server: &'s Server) -> Vec<ShardBackupSource<'s>> {
         if server.loading.is_active() {
             return Vec::new();
         }
         let history = history::current_history_id(server).ok().flatten();
         let at_shutdown = ShutdownBehavior::Abort;
         let Some(cluster) = &server.cluster else {
-            return vec![LedShard { server, id: ShardId(1), term: None, history, at_shutdown }];
+            return vec![ShardBackupSource {
+                server,
+                id: ShardId(1),
+                term: None,
+                history,
+                at_shutdown,
+            }];
         };
         let led = |id| {
             let term = Some(cluster.shards.get(id).lease()?.term);
-            Some(LedShard { server, id, term, history: history.clone(), at_shutdown })
+            Some(ShardBackupSource { server, id, term, history: history.clone(), at_shutdown })
         };
         cluster
             .shards
             .slots()
-            .map()
+            .shard_map()
             .into_iter()
             .flat_map(|map| map.shards())
             .filter_map(led)
@@ -80,7 +86,7 @@ impl<'s> LedShard<'s> {
 
     fn slots(&self) -> Result<BackupSlotRange> {
         let Some(cluster) = &self.server.cluster else { return Ok(BackupSlotRange::ALL) };
-        let slots = cluster.shards.slots().map().and_then(|map| map.slots_of(self.id));
+        let slots = cluster.shards.slots().shard_map().and_then(|map| map.shard_slots(self.id));
         let slots = slots.ok_or_else(|| self.failed("slots unknown"))?;
         Ok(BackupSlotRange { first: *slots.start(), last: *slots.end() })
     }
@@ -103,13 +109,13 @@ impl<'s> LedShard<'s> {
     /// aborted for exceeding a limit.
     fn copy_on(
         &self,
-        basis: DumpBasis,
-        pieces: &mut PieceWriter<'_>,
+        basis: DumpSource,
+        pieces: &mut FullBackupWriter<'_>,
     ) -> Result<Option<ShardSnapshotInfo>> {
         let slots = self.mark()?.slots;
         let observe = || (self.page(ChangeQueryStart::Newest), self.server.data.unix_millis().0);
-        let queue = QueueIds::only(QueueId::from_shard(self.id));
-        let taken = Dump::begin_with_basis(self.server, queue, basis, observe);
+        let queue = QueueIds::single(QueueId::from_shard(self.id));
+        let taken = Dump::begin_with_source(self.server, queue, basis, observe);
         let (dump, (page, time)) = taken.map_err(|error| self.failed(error))?;
         let page = page.map_err(|error| self.failed(error))?;
         let position = page.ok_or_else(|| self.failed("change stream interrupted"))?.position;
@@ -117,13 +123,14 @@ impl<'s> LedShard<'s> {
             return Err(self.failed("it was split"));
         }
         self.make_durable()?;
-        pieces.add(0, catalog::replace_catalog_command(&dump.catalog).packed())?;
+        pieces.add(0, catalog::replace_catalog_command(&dump.catalog).to_resp_bytes())?;
         let is_aborted = || {
-            self.at_shutdown == ShutdownBehavior::Abort && self.server.data.shutdown().is_closing()
+            self.at_shutdown == ShutdownBehavior::Abort
+                && self.server.data.shutdown_signal().is_closing()
         };
         let mut add = |database: Database, command: Command| match is_aborted() {
             true => Err(io::Error::other("the server stops")),
-            false => pieces.add(database.0, command.packed()).map_err(io::Error::other),
+            false => pieces.add(database.0, command.to_resp_bytes()).map_err(io::Error::other),
         };
         let keys = match dump.for_each_command(slots.first..=slots.last, &mut add) {
             Err(error) if is_snapshot_limit_error(&error) => return Ok(None),
@@ -145,7 +152,7 @@ impl<'s> LedShard<'s> {
     }
 }
 
-impl BackupSource for LedShard<'_> {
+impl BackupSource for ShardBackupSource<'_> {
     fn number(&self) -> u16 {
         self.id.0
     }
@@ -154,10 +161,10 @@ impl BackupSource for LedShard<'_> {
     /// splits have been applied.
     fn mark(&self) -> Result<Watermark> {
         let time = self.server.data.unix_millis().0.saturating_sub(1);
-        while !consumers::commit_stream_head(&self.server.data, self.id)
+        while !consumers::initialize_change_stream(&self.server.data, self.id)
             .map_err(|error| self.failed(error))?
         {
-            if self.server.data.shutdown().is_requested_within(RETRY_DELAY) {
+            if self.server.data.shutdown_signal().wait_timeout(RETRY_DELAY) {
                 return Err(self.failed("the server stops"));
             }
         }
@@ -165,13 +172,13 @@ impl BackupSource for LedShard<'_> {
         self.check_still_leader().map(|()| Watermark { time, slots })
     }
 
-    fn read(&self, after: Position) -> Result<StreamRead> {
+    fn read(&self, after: ChangeStreamPosition) -> Result<StreamReadOutcome> {
         let page = self.page(ChangeQueryStart::After(after));
         self.make_durable()?;
         let changes = match page {
             Ok(page) => page.ok_or_else(|| self.failed("change stream interrupted"))?.changes,
             Err(ReadError::Lost { resumes_after, .. }) => {
-                return Ok(StreamRead::Lost { resumes_after });
+                return Ok(StreamReadOutcome::Lost { resumes_after });
             }
             Err(error) => return Err(self.failed(error)),
         };
@@ -191,27 +198,27 @@ impl BackupSource for LedShard<'_> {
                     .args()
                     .iter()
                     .fold(Command::default(), Command::arg)
-                    .packed(),
+                    .to_resp_bytes(),
             })
             .collect();
         Ok(match changes.iter().take_while(is_gap).last() {
-            Some(unrecorded) => StreamRead::Lost { resumes_after: unrecorded.position },
-            None => StreamRead::Changes(entries),
+            Some(unrecorded) => StreamReadOutcome::Lost { resumes_after: unrecorded.position },
+            None => StreamReadOutcome::Changes(entries),
         })
     }
 
     fn functions(&self) -> Result<Vec<u8>> {
         let current = self.server.catalog.current_catalog(&self.server.data);
         let entries = current.map_err(|error| self.failed(error))?.usable_entries();
-        Ok(catalog::replace_catalog_command(&entries).packed())
+        Ok(catalog::replace_catalog_command(&entries).to_resp_bytes())
     }
 
-    fn copy(&self, pieces: &mut PieceWriter<'_>) -> Result<ShardSnapshotInfo> {
-        if let Some(copied) = self.copy_on(DumpBasis::Snapshot, pieces)? {
+    fn copy(&self, pieces: &mut FullBackupWriter<'_>) -> Result<ShardSnapshotInfo> {
+        if let Some(copied) = self.copy_on(DumpSource::Snapshot, pieces)? {
             return Ok(copied);
         }
         log_group!(WARN, self.id, "snapshot ended; the full backup reads a copy of the store");
         pieces.restart();
-        self.copy_on(DumpBasis::Copy, pieces)?.ok_or_else(|| self.failed("its snapshot ended"))
+        self.copy_on(DumpSource::Copy, pieces)?.ok_or_else(|| self.failed("its snapshot ended"))
     }
 }

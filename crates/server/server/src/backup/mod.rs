@@ -25,13 +25,13 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::thread::{Builder, JoinHandle};
 use std::time::Duration;
 
-use aryavarth_backup::{Archive, BackupSchedule, Error, History, Result, maintain_backups};
+use aryavarth_backup::{Archive, BackupHistory, BackupSchedule, Error, Result, maintain_backups};
 use aryavarth_base::clock;
 use aryavarth_object_storage::ObjectStorage;
 use aryavarth_settings::{Config, LiveConfig};
 
-use self::led_shard::LedShard;
-use self::shipping::{Logs, write_logs};
+use self::led_shard::ShardBackupSource;
+use self::shipping::{LogUploadScheduler, run_upload_loop};
 use crate::server::Server;
 
 /// The settings stored with a backup, because a restore needs the same values in order to accept
@@ -73,8 +73,8 @@ impl BackupDestination {
             known
                 .get()
                 .and_then(Weak::upgrade)
-                .is_some_and(|server| server.data.shutdown().is_requested())
-                && clock::monotonic() >= *ending_since.get_or_init(clock::monotonic) + GRACE
+                .is_some_and(|server| server.data.shutdown_signal().is_requested())
+                && clock::monotonic_now() >= *ending_since.get_or_init(clock::monotonic_now) + GRACE
         };
         Ok(Some(BackupDestination {
             archive: Archive::new(ObjectStorage::open(url, is_cancelled)?),
@@ -86,11 +86,11 @@ impl BackupDestination {
     }
 
     /// Starts the two backup threads, which exit when the server shuts down.
-    pub fn start(self, server: &Arc<Server>) -> std::io::Result<Threads> {
+    pub fn start(self, server: &Arc<Server>) -> std::io::Result<BackupThreads> {
         self.server.get_or_init(|| Arc::downgrade(server));
         let destination = server.backups.destination.get_or_init(|| Arc::new(self));
-        Ok(Threads {
-            logs: destination.spawn("aryavarth-backup", server, write_logs)?,
+        Ok(BackupThreads {
+            logs: destination.spawn("aryavarth-backup", server, run_upload_loop)?,
             fulls: destination.spawn("aryavarth-full", server, write_fulls)?,
             destination: Arc::clone(destination),
         })
@@ -109,7 +109,7 @@ impl BackupDestination {
 
     /// Returns the ID of this store's backup history and all histories at the destination. Blocks
     /// on object storage requests.
-    pub fn histories(&self) -> Result<(Option<String>, Vec<History>)> {
+    pub fn histories(&self) -> Result<(Option<String>, Vec<BackupHistory>)> {
         let server = self.server.get().and_then(Weak::upgrade);
         let own = server.map(|server| history::current_history_id(&server)).transpose()?.flatten();
         Ok((own, self.archive.histories()?))
@@ -117,13 +117,13 @@ impl BackupDestination {
 }
 
 /// The threads that write the backups of a running server.
-pub(crate) struct Threads {
+pub(crate) struct BackupThreads {
     destination: Arc<BackupDestination>,
-    logs: JoinHandle<Logs>,
+    logs: JoinHandle<LogUploadScheduler>,
     fulls: JoinHandle<()>,
 }
 
-impl Threads {
+impl BackupThreads {
     /// Waits for the backup threads to exit, and then uploads the remaining changes (see
     /// [`final_round`]). Must be called after the last reply to a client, and before the committer
     /// stops.
@@ -141,7 +141,7 @@ impl Threads {
             return Ok(());
         }
         self.destination.is_final_round.store(true, Ordering::Relaxed);
-        final_round::run(&self.destination, server, logs)
+        final_round::finish_backup(&self.destination, server, logs)
             .inspect_err(|error| tracing::error!(%error, "final backup failed"))
     }
 }
@@ -160,19 +160,19 @@ pub(crate) fn format_restore_settings(config: &LiveConfig) -> String {
 
 fn write_fulls(destination: &BackupDestination, server: &Server) {
     let mut pause = TICK;
-    while !server.data.shutdown().is_requested_within(pause) {
-        let began = clock::monotonic();
+    while !server.data.shutdown_signal().wait_timeout(pause) {
+        let began = clock::monotonic_now();
         let outcome = check_due_shards(destination, server);
         *server.backups.full_error.lock() = outcome.as_ref().err().map(Error::to_string);
         pause = match outcome {
             Ok(()) => TICK,
-            Err(_) if server.data.shutdown().is_requested() => return,
+            Err(_) if server.data.shutdown_signal().is_requested() => return,
             Err(error) => {
                 tracing::warn!(%error, "full backup failed");
                 server.backups.failures.fetch_add(1, Ordering::Relaxed);
                 // Back off for at least as long as the attempt took, so that a backup that keeps
                 // failing late cannot saturate the disk.
-                destination.interval.max(clock::monotonic().saturating_sub(began))
+                destination.interval.max(clock::monotonic_now().saturating_sub(began))
             }
         };
     }
@@ -181,18 +181,18 @@ fn write_fulls(destination: &BackupDestination, server: &Server) {
 /// Runs full backup maintenance for each shard that is due. A failure in one shard does not stop
 /// the others, and the last error is returned.
 fn check_due_shards(destination: &BackupDestination, server: &Server) -> Result<()> {
-    let round_if_due = |shard: &LedShard<'_>| {
+    let round_if_due = |shard: &ShardBackupSource<'_>| {
         let shards = server.backups.shards.lock();
         let progress = shards.get(&shard.id).filter(|it| it.history == shard.history)?;
         progress.check_at.filter(|at| *at <= now()).map(|_| progress.round)
     };
-    let led = LedShard::currently_led(server).into_iter();
+    let led = ShardBackupSource::for_leader_shards(server).into_iter();
     let due: Vec<_> = led.filter_map(|shard| Some((round_if_due(&shard)?, shard))).collect();
     let Some(history) = due.first().and_then(|(_, shard)| shard.history.as_ref()) else {
         return Ok(());
     };
-    let archive = destination.archive.history(history);
-    let catalog = archive.catalog()?;
+    let archive = destination.archive.scoped_to_history(history);
+    let catalog = archive.load_catalog()?;
     let mut outcome = Ok::<(), Error>(());
     for (round, shard) in due.iter().filter(|(_, shard)| shard.check_still_leader().is_ok()) {
         match maintain_backups(&archive, &catalog, shard, destination.schedule, now()) {

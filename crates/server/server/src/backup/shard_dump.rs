@@ -26,7 +26,7 @@ use aryavarth_resp::Command;
 use aryavarth_topology::{Database, Mode};
 use aryavarth_types::validity::InvalidKey;
 
-use crate::rdb_files::{Dump, DumpBasis, is_snapshot_limit_error};
+use crate::rdb_files::{Dump, DumpSource, is_snapshot_limit_error};
 use crate::server::Server;
 
 /// Size in bytes at which a part of the dump is complete and is sent.
@@ -63,7 +63,7 @@ impl From<io::Error> for ShardDumpError {
 pub(crate) fn pause_writes_and_dump(
     server: &Arc<Server>,
     shards: Vec<ShardBackup>,
-    basis: DumpBasis,
+    basis: DumpSource,
 ) -> io::Result<(ShardDump, u64)> {
     let (held, time) = channel();
     let (release, released) = channel();
@@ -92,20 +92,21 @@ pub(crate) fn pause_writes_and_dump(
 fn take(
     server: &Server,
     shards: &[ShardBackup],
-    basis: DumpBasis,
+    basis: DumpSource,
     (held, released): (&Sender<io::Result<u64>>, &Receiver<()>),
 ) -> io::Result<Dump> {
     let wait = || {
         held.send(Ok(server.data.unix_millis().0)).is_ok()
             && released.recv_timeout(LONGEST_HOLD).is_ok()
     };
-    let (dump, is_released) = Dump::begin_with_basis(server, server.data.queue_ids(), basis, wait)?;
+    let (dump, is_released) =
+        Dump::begin_with_source(server, server.data.queue_ids(), basis, wait)?;
     if !is_released {
         return Err(io::Error::other("the writes have continued before DUMPDATA RELEASE"));
     }
     // Verify the leadership, because only a leader is guaranteed not to apply entries while its
     // queue is locked.
-    server.check_backups(shards).map_err(io::Error::other)?;
+    server.check_backups_still_valid(shards).map_err(io::Error::other)?;
     // Sync first, so that the backup never contains changes that a power failure could remove from
     // the store.
     server.data.sync().map_err(io::Error::other)?;
@@ -127,7 +128,7 @@ fn read(
     let mut part = Vec::new();
     let mut length = 0;
     let mut add = |database, command: Command| {
-        let command = command.packed();
+        let command = command.to_resp_bytes();
         length += command.len();
         part.push((database, command));
         if length >= PART {
@@ -138,7 +139,7 @@ fn read(
     };
     // The catalog does not belong to any shard, so it is dumped with the shard that owns slot 0.
     if slots.contains(&0) {
-        dump.catalog.iter().try_for_each(|entry| add(Database::FIRST, entry.command()))?;
+        dump.catalog.iter().try_for_each(|entry| add(Database::FIRST, entry.restore_command()))?;
     }
     let keys = dump.for_each_command(slots, &mut add)?;
     send(part)?;

@@ -6,12 +6,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth::Term;
-use aryavarth_backup::{Archive, Error, LogShipper, LogWriterId, Result, ShipOutcome};
+use aryavarth_backup::{Archive, Error, LogShipper, LogShippingOutcome, LogWriterId, Result};
 use aryavarth_base::clock;
-use aryavarth_node::{ClusterHandle, ServingAuthority};
+use aryavarth_node::{ClusterHandle, ServingStatus};
 use aryavarth_topology::{ShardId, log_group};
 
-use super::led_shard::LedShard;
+use super::led_shard::ShardBackupSource;
 use super::{BackupDestination, TICK, history, now};
 use crate::backup::state::{BackupProgress, ShardProgress};
 use crate::server::Server;
@@ -32,28 +32,28 @@ struct Shipping {
 
 /// The change log upload state of every shard that this server has led.
 #[derive(Default)]
-pub(super) struct Logs {
+pub(super) struct LogUploadScheduler {
     shards: BTreeMap<ShardId, Shipping>,
     round: u64,
 }
 
-impl Logs {
+impl LogUploadScheduler {
     /// Schedules the next upload of a shard's change log to run immediately.
-    pub fn make_due(&mut self, shard: ShardId) {
+    pub fn schedule_upload_now(&mut self, shard: ShardId) {
         self.shards.entry(shard).or_default().due = Duration::ZERO;
     }
 
     /// Uploads the change log of each shard that is due. A failure is recorded in that shard's
     /// backup progress.
-    pub fn ship_due(&mut self, destination: &BackupDestination, server: &Server) {
-        for shard in LedShard::currently_led(server) {
+    pub fn upload_due_logs(&mut self, destination: &BackupDestination, server: &Server) {
+        for shard in ShardBackupSource::for_leader_shards(server) {
             let shipping = self.shards.entry(shard.id).or_default();
             if (shipping.term, &shipping.history) != (shard.term, &shard.history) {
                 let history = shard.history.clone();
                 *shipping = Shipping { term: shard.term, history, ..Shipping::default() };
             }
-            if clock::monotonic() >= shipping.due {
-                shipping.due = clock::monotonic() + destination.interval;
+            if clock::monotonic_now() >= shipping.due {
+                shipping.due = clock::monotonic_now() + destination.interval;
                 self.round += 1;
                 shipping.run_round(&destination.archive, &shard, self.round);
             }
@@ -63,21 +63,24 @@ impl Logs {
 
 /// Uploads change logs until a shutdown is requested, and returns the state needed for the final
 /// upload.
-pub(super) fn write_logs(destination: &BackupDestination, server: &Server) -> Logs {
-    let mut logs = Logs::default();
+pub(super) fn run_upload_loop(
+    destination: &BackupDestination,
+    server: &Server,
+) -> LogUploadScheduler {
+    let mut logs = LogUploadScheduler::default();
     let mut known_catalog = None;
-    while !server.data.shutdown().is_requested_within(TICK) {
+    while !server.data.shutdown_signal().wait_timeout(TICK) {
         forget_lost_shards(&server.backups, server.cluster.as_deref());
         // Upload immediately when the catalog changes, because the backup dates a change to the
         // function libraries by the upload that contains it.
         let catalog = server.catalog.current_catalog(&server.data).ok();
         if catalog.as_ref().map(Arc::as_ptr) != known_catalog.as_ref().map(Arc::as_ptr) {
-            logs.make_due(ShardId(1));
+            logs.schedule_upload_now(ShardId(1));
         }
         known_catalog = catalog;
-        logs.ship_due(destination, server);
+        logs.upload_due_logs(destination, server);
         if let Some(member) = server.cluster.as_deref().and_then(|cluster| cluster.member()) {
-            member.report_backup_problem(server.backups.problem(&server.config.snapshot()));
+            member.report_backup_problem(server.backups.health_warning(&server.config.snapshot()));
         }
     }
     logs
@@ -89,8 +92,8 @@ fn forget_lost_shards(backups: &BackupProgress, cluster: Option<&ClusterHandle>)
     let Some(cluster) = cluster else { return };
     let is_kept = |id| {
         matches!(
-            cluster.shards.get(id).authority(),
-            ServingAuthority::Leads(_) | ServingAuthority::Unsure
+            cluster.shards.get(id).serving_status(),
+            ServingStatus::Leads(_) | ServingStatus::Unsure
         )
     };
     backups.shards.lock().retain(|id, _| is_kept(*id));
@@ -99,9 +102,9 @@ fn forget_lost_shards(backups: &BackupProgress, cluster: Option<&ClusterHandle>)
 impl Shipping {
     /// Writes the new changes, and updates the shard's progress. Logs only the first of consecutive
     /// failures.
-    fn run_round(&mut self, root: &Archive, shard: &LedShard<'_>, round: u64) {
+    fn run_round(&mut self, root: &Archive, shard: &ShardBackupSource<'_>, round: u64) {
         let backups = &shard.server.backups;
-        backups.shards.lock().entry(shard.id).or_insert_with(|| ShardProgress::since(now()));
+        backups.shards.lock().entry(shard.id).or_insert_with(|| ShardProgress::starting_at(now()));
         let continues = self.log.is_some();
         let shipped = self.ship_or_leave_history(root, shard);
         match (&shipped, std::mem::replace(&mut self.is_failing, shipped.is_err())) {
@@ -120,7 +123,7 @@ impl Shipping {
         }
         let shipped = shipped.ok().flatten();
         match shipped {
-            Some(ShipOutcome { until, needs_full: false })
+            Some(LogShippingOutcome { until, needs_full: false })
                 if continues && progress.check_at.is_some() =>
             {
                 progress.safe_until = if progress.has_full { until } else { progress.safe_until };
@@ -139,12 +142,12 @@ impl Shipping {
     fn ship_or_leave_history(
         &mut self,
         root: &Archive,
-        shard: &LedShard<'_>,
-    ) -> Result<Option<ShipOutcome>> {
+        shard: &ShardBackupSource<'_>,
+    ) -> Result<Option<LogShippingOutcome>> {
         // Reread the history ID, so that a failed read is not mistaken for a missing ID.
         shard.check_still_leader()?;
         if let Some(id) = &shard.history {
-            match self.ship(&root.history(id), shard, id) {
+            match self.ship(&root.scoped_to_history(id), shard, id) {
                 Err(error @ Error::Diverged(_)) => {
                     // A deposed leader would see its successor's uploads as divergence, so confirm
                     // the leadership first.
@@ -157,7 +160,12 @@ impl Shipping {
         history::start_new_history(shard.server, shard.history.as_deref()).map(|()| None)
     }
 
-    fn ship(&mut self, archive: &Archive, shard: &LedShard<'_>, id: &str) -> Result<ShipOutcome> {
+    fn ship(
+        &mut self,
+        archive: &Archive,
+        shard: &ShardBackupSource<'_>,
+        id: &str,
+    ) -> Result<LogShippingOutcome> {
         let log = self.log.take();
         let number = shard.id.0;
         let generation = match shard.term {
@@ -166,10 +174,10 @@ impl Shipping {
         };
         let first =
             *self.writer.get_or_insert(LogWriterId { generation, process: fastrand::u64(..) });
-        archive.check_writer(number, first)?;
+        archive.check_no_competing_writer(number, first)?;
         let is_new = log.is_none();
         let mut log = log.map_or_else(|| LogShipper::resume(archive, number), Ok)?;
-        let shipped = log.ship(archive, shard)?;
+        let shipped = log.upload_changes(archive, shard)?;
         if shard.term.is_none() {
             history::save_history_id(&shard.server.data, id, generation)?;
         }

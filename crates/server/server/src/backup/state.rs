@@ -42,7 +42,7 @@ pub(crate) struct ShardProgress {
 }
 
 impl ShardProgress {
-    pub fn since(time: u64) -> ShardProgress {
+    pub fn starting_at(time: u64) -> ShardProgress {
         ShardProgress { safe_until: time, ..ShardProgress::default() }
     }
 }
@@ -50,7 +50,7 @@ impl ShardProgress {
 impl BackupProgress {
     /// Returns a description of the problem if the backup is failing or is older than `backup-lag`
     /// allows.
-    pub fn problem(&self, config: &Config) -> Option<String> {
+    pub fn health_warning(&self, config: &Config) -> Option<String> {
         let of_log = self.shards.lock().values().find_map(|shard| shard.error.clone());
         if let Some(error) = of_log.or_else(|| self.full_error.lock().clone()) {
             return Some(format!("backup failing: {}", error.replace(char::is_control, " ")));
@@ -70,7 +70,7 @@ impl BackupProgress {
     pub fn backup_lag(&self) -> Duration {
         let oldest = self.shards.lock().values().map(|shard| shard.safe_until).min();
         oldest.map_or(Duration::ZERO, |time| {
-            clock::wall().saturating_sub(Duration::from_millis(time))
+            clock::wall_clock_now().saturating_sub(Duration::from_millis(time))
         })
     }
 }

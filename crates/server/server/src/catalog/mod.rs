@@ -8,13 +8,15 @@ mod store;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use aryavarth_indexer::{Definition, command_error};
+use aryavarth_indexer::{IndexDefinition, command_error};
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_resp::Args;
 use aryavarth_settings::LiveConfig;
-use aryavarth_types::catalog::{CatalogEntry, IfExists, IndexEntry, MAX_BYTES, decode, encode};
+use aryavarth_types::catalog::{
+    CatalogEntry, ConflictPolicy, IndexEntry, MAX_BYTES, decode, encode,
+};
 
-pub(crate) use self::store::{CatalogLock, CatalogStore, check_cluster_size};
+pub(crate) use self::store::{CatalogLock, CatalogStore, check_size_for_cluster};
 use crate::scripting::functions::{Libraries, LibraryOrigin};
 
 /// Maximum number of indexes and aliases. The limit exists because every write is matched against
@@ -37,7 +39,7 @@ const TOO_LARGE: CommandError = CommandError::text(
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Catalog {
     pub libraries: Libraries,
-    pub indexes: BTreeMap<Vec<u8>, Arc<Definition>>,
+    pub indexes: BTreeMap<Vec<u8>, Arc<IndexDefinition>>,
 }
 
 impl Catalog {
@@ -46,14 +48,14 @@ impl Catalog {
     ///
     /// # Errors
     /// Fails if the stored bytes are corrupt.
-    pub fn from_stored(config: &LiveConfig, stored: &[u8]) -> Result<Catalog, CommandError> {
+    pub fn deserialize(config: &LiveConfig, stored: &[u8]) -> Result<Catalog, CommandError> {
         let entries = decode(stored).map_err(CommandError::from_reason)?;
         Ok(Catalog::default().successor(config, entries))
     }
 
     /// Returns whether `entries` contains any library that this catalog has not loaded.
     fn lacks_libraries(&self, entries: &[CatalogEntry]) -> bool {
-        let known = self.libraries.by_source_code();
+        let known = self.libraries.index_by_source_code();
         entries
             .iter()
             .any(|it| matches!(it, CatalogEntry::Library(code) if !known.contains_key(&**code)))
@@ -63,22 +65,23 @@ impl Catalog {
     /// already loaded.
     fn successor(&self, config: &LiveConfig, entries: Vec<CatalogEntry>) -> Catalog {
         let mut catalog = Catalog::default();
-        let known = self.libraries.by_source_code();
+        let known = self.libraries.index_by_source_code();
         for entry in entries {
             if let CatalogEntry::Library(code) = &entry
                 && let Some(loaded) = known.get(&**code)
             {
-                catalog.libraries.reuse(loaded);
+                catalog.libraries.insert_loaded(loaded);
                 continue;
             }
-            let Err(error) = catalog.add(config, &entry, IfExists::Replace, LibraryOrigin::Stored)
+            let Err(error) =
+                catalog.add(config, &entry, ConflictPolicy::Replace, LibraryOrigin::Stored)
             else {
                 continue;
             };
             let name = entry.name().escape_ascii();
             tracing::error!(%error, %name, "failed to load a function library or search index");
             if let CatalogEntry::Library(code) = &entry {
-                catalog.libraries.keep_unloaded(code);
+                catalog.libraries.insert_unloadable_library(code);
             }
         }
         catalog
@@ -88,7 +91,7 @@ impl Catalog {
     ///
     /// # Errors
     /// Fails if the catalog exceeds the size limit.
-    pub fn to_stored(&self) -> Result<Vec<u8>, CommandError> {
+    pub fn serialize(&self) -> Result<Vec<u8>, CommandError> {
         let mut entries = self.usable_entries();
         entries.extend(self.libraries.unloaded_entries());
         check_size(entries.iter())?;
@@ -109,15 +112,15 @@ impl Catalog {
         &mut self,
         config: &LiveConfig,
         entry: &CatalogEntry,
-        if_exists: IfExists,
+        if_exists: ConflictPolicy,
         origin: LibraryOrigin,
     ) -> CommandResult {
         match entry {
             CatalogEntry::Library(code) => self.libraries.add(config, code, if_exists, origin),
             CatalogEntry::Index(index) => {
-                let mut definition = Definition::from_entry(index).map_err(command_error)?;
+                let mut definition = IndexDefinition::from_entry(index).map_err(command_error)?;
                 match (self.indexes.get(&definition.name), if_exists) {
-                    (None, _) | (_, IfExists::Replace) => {}
+                    (None, _) | (_, ConflictPolicy::Replace) => {}
                     (Some(known), _) if known.id != definition.id => return Err(INDEX_EXISTS),
                     (Some(known), _) => definition.aliases.extend(known.aliases.iter().cloned()),
                 }
@@ -127,14 +130,14 @@ impl Catalog {
     }
 
     /// Looks up an index by name or alias.
-    pub fn find_index(&self, name: &[u8]) -> Option<&Arc<Definition>> {
+    pub fn find_index(&self, name: &[u8]) -> Option<&Arc<IndexDefinition>> {
         self.indexes
             .get(name)
             .or_else(|| self.indexes.values().find(|it| it.aliases.contains(name)))
     }
 
     /// Adds an index, replacing any existing index of the same name.
-    pub fn add_index(&mut self, definition: Definition) -> CommandResult {
+    pub fn add_index(&mut self, definition: IndexDefinition) -> CommandResult {
         self.indexes.insert(definition.name.clone(), Arc::new(definition));
         self.check_indexes()
     }
@@ -161,7 +164,7 @@ impl Catalog {
 pub(crate) fn parse_index_entry(args: Args<'_>) -> Result<CatalogEntry, CommandError> {
     // Check the size limits before copying the arguments.
     if args.len() > MAX_INDEXES + 2 {
-        Definition::check_length(args.starting_at(MAX_INDEXES + 2)).map_err(command_error)?;
+        IndexDefinition::check_length(args.starting_at(MAX_INDEXES + 2)).map_err(command_error)?;
     }
     if args.total_bytes() > LONGEST_INDEX {
         return Err(CommandError::text("ERR the definition of the index is too long"));

@@ -15,7 +15,7 @@ mod transaction;
 use std::sync::Arc;
 
 use aryavarth::WriteBatch;
-use aryavarth_indexer::Definition;
+use aryavarth_indexer::IndexDefinition;
 use aryavarth_keyspace::Data;
 use aryavarth_keyspace::changes::records;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
@@ -100,7 +100,7 @@ impl CachedCatalog {
     fn newest(&self, data: &Data) -> &Arc<Catalog> {
         let Some(proposed) = &self.proposed else { return &self.catalog };
         let payload = proposed.payload.as_deref();
-        let is_applied = data.read_reserved(FUNCTIONS, |value| Some(value) == payload);
+        let is_applied = data.read_reserved_key(FUNCTIONS, |value| Some(value) == payload);
         if matches!(is_applied, Ok(Some(true))) { &proposed.catalog } else { &self.catalog }
     }
 }
@@ -134,7 +134,7 @@ impl CatalogStore {
     ///
     /// # Errors
     /// Fails if the stored catalog cannot be read.
-    pub(crate) fn try_current(
+    pub(crate) fn try_current_catalog(
         &self,
         data: &Data,
         start_load: impl FnOnce(),
@@ -157,7 +157,7 @@ impl CatalogStore {
         };
         if payload.as_ref().is_none_or(|payload| payload.len() <= DECODED_ON_WORKER) {
             let entries = decoded(payload.as_deref())?;
-            if !self.last_known().lacks_libraries(&entries) {
+            if !self.cached_catalog().lacks_libraries(&entries) {
                 return Ok(Some(self.install(data, (epoch, payload), entries)));
             }
         }
@@ -179,7 +179,7 @@ impl CatalogStore {
 
     /// Returns the most recently loaded catalog, which may be stale and is empty right after
     /// startup.
-    pub(crate) fn last_known(&self) -> Arc<Catalog> {
+    pub(crate) fn cached_catalog(&self) -> Arc<Catalog> {
         self.known.read().as_ref().map(|known| Arc::clone(&known.catalog)).unwrap_or_default()
     }
 
@@ -213,7 +213,7 @@ impl CatalogStore {
         (epoch, payload): (u64, Option<Vec<u8>>),
         entries: Vec<CatalogEntry>,
     ) -> Arc<Catalog> {
-        let catalog = Arc::new(self.last_known().successor(data.config(), entries));
+        let catalog = Arc::new(self.cached_catalog().successor(data.config(), entries));
         let mut known = self.known.write();
         // A concurrent change may already have cached the catalog for this epoch.
         if let Some(known) = known.as_ref().filter(|known| known.epoch == epoch) {
@@ -237,14 +237,14 @@ impl CatalogStore {
         let _changing = self.changing.lock();
         let Some(cluster) = self.cluster.as_deref() else {
             let catalog = self.changed(data, &change)?;
-            let payload = catalog.to_stored()?;
+            let payload = catalog.serialize()?;
             store_standalone(data, &payload)?;
             *self.known.write() = Some(CachedCatalog::new(0, Some(payload), Arc::new(catalog)));
             return Ok(());
         };
         let outcome = topology_settings::update(cluster, FUNCTIONS_SETTING, || {
             let catalog = self.changed(data, &change)?;
-            setting_of(&catalog.to_stored()?)
+            setting_of(&catalog.serialize()?)
         });
         self.announce(data, primary, cluster, outcome)
     }
@@ -261,7 +261,7 @@ impl CatalogStore {
         self.publish_to_feed(data, primary);
         // Push the change to all nodes now, because the client's next command may go to any of
         // them.
-        outcome.inspect(|()| topology_settings::broadcast(cluster))
+        outcome.inspect(|()| topology_settings::broadcast_topology(cluster))
     }
 
     /// Returns a copy of the current catalog with `change` applied.
@@ -329,7 +329,7 @@ fn entries_of(stored: Option<Vec<u8>>) -> Result<Vec<CatalogEntry>, CommandError
     // Drop invalid index definitions, which an offline import does not check for and which would
     // make every restore fail.
     entries.retain(
-        |entry| !matches!(entry, CatalogEntry::Index(it) if Definition::from_entry(it).is_err()),
+        |entry| !matches!(entry, CatalogEntry::Index(it) if IndexDefinition::from_entry(it).is_err()),
     );
     Ok(entries)
 }
@@ -341,13 +341,13 @@ fn entries_of_setting(setting: Option<&str>) -> Result<Vec<CatalogEntry>, Comman
 /// Encodes a stored catalog as the value of a topology setting, or returns `None` if the catalog is
 /// empty.
 fn setting_of(stored: &[u8]) -> Result<Option<String>, CommandError> {
-    check_cluster_size(stored)?;
+    check_size_for_cluster(stored)?;
     Ok((stored != encode(&[])).then(|| BASE64.encode(stored)))
 }
 
 /// Checks that a catalog is small enough for a cluster. Changes and restores share this limit, so
 /// that a cluster can always restore its own backups.
-pub(crate) fn check_cluster_size(stored: &[u8]) -> CommandResult {
+pub(crate) fn check_size_for_cluster(stored: &[u8]) -> CommandResult {
     if stored.len() > MAX_CLUSTERED { Err(TOO_LARGE_FOR_CLUSTER) } else { Ok(()) }
 }
 
@@ -361,11 +361,11 @@ fn invalid(error: CommandError) -> CommandError {
 
 /// Reads the serialized catalog from a standalone server's store.
 fn stored(data: &Data) -> Result<Option<Vec<u8>>, CommandError> {
-    if let Some(payload) = data.reserved_value(FUNCTIONS)? {
+    if let Some(payload) = data.get_reserved_key(FUNCTIONS)? {
         return Ok(Some(payload));
     }
     let topology =
-        data.reserved_value(reserved::TOPOLOGY)?.and_then(|it| Topology::decode(&it).ok());
+        data.get_reserved_key(reserved::TOPOLOGY)?.and_then(|it| Topology::decode(&it).ok());
     let setting = topology.and_then(|it| it.settings().get(FUNCTIONS_SETTING).cloned());
     Ok(setting.and_then(|text| BASE64.decode(text).ok()))
 }
@@ -384,11 +384,11 @@ fn store_standalone(data: &Data, payload: &[u8]) -> CommandResult {
     batch.set(FUNCTIONS, payload);
     // The catalog's size is bounded, so any change to it may use the reserved space when the disk
     // is full.
-    let shrinks = data.reserved_value(FUNCTIONS)?.is_some_and(|old| payload.len() <= old.len());
-    batch.set_claim(if shrinks {
+    let shrinks = data.get_reserved_key(FUNCTIONS)?.is_some_and(|old| payload.len() <= old.len());
+    batch.set_space_claim(if shrinks {
         aryavarth::SpaceClaim::Remove
     } else {
         aryavarth::SpaceClaim::Update
     });
-    Ok(data.commit_reserved(batch)?)
+    Ok(data.commit_reserved_keys(batch)?)
 }

@@ -21,7 +21,7 @@ impl Cluster for NodeAdapter {
     }
 
     fn shard_map(&self) -> Option<ShardMap> {
-        self.0.shards.slots().map()
+        self.0.shards.slots().shard_map()
     }
 
     fn has_replica(&self, shard: ShardId) -> bool {
@@ -37,7 +37,7 @@ impl Cluster for NodeAdapter {
     }
 
     fn is_hindered(&self, shard: ShardId) -> bool {
-        self.0.shards.get(shard).is_unavailable_leader()
+        self.0.shards.get(shard).is_leader_but_not_serving()
     }
 
     fn is_short_of_space(&self, shard: ShardId) -> bool {

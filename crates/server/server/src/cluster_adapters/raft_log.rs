@@ -18,10 +18,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::{DiskFullness, WriteBatch};
-use aryavarth_base::blocking::in_place;
+use aryavarth_base::blocking::run_blocking_in_place;
 use aryavarth_base::clock;
 use aryavarth_node::LocalShards;
-use aryavarth_replication::ProposalBasis;
+use aryavarth_replication::ProposalPrecondition;
 use aryavarth_topology::{Backpressure, CHANGES, Slot};
 use aryavarth_write_path::metrics::LogMetrics;
 use aryavarth_write_path::{
@@ -114,7 +114,7 @@ impl Log for RaftLog {
         if local.is_suspended() || !self.has_own_keys(&proposed.batch) {
             return Err(BatchError::NotLed);
         }
-        aryavarth::check_effects(&proposed.batch)?;
+        aryavarth::check_batch_fits_entry(&proposed.batch)?;
         let group = local.group().ok_or(BatchError::NotLed)?;
         let reservation =
             group.reserve_space(&proposed.batch, proposed.fullness).ok_or(BatchError::DiskFull)?;
@@ -129,7 +129,7 @@ impl Log for RaftLog {
         };
         group.propose_with_callback(
             Arc::clone(&proposed.batch),
-            ProposalBasis::Chain(proposed.chain),
+            ProposalPrecondition::Chain(proposed.chain),
             done,
         );
         Ok(ProposalStatus::InFlight)
@@ -141,7 +141,7 @@ impl Log for RaftLog {
 
     fn fullness(&self) -> DiskFullness {
         let group = self.shards.get(self.queue_id.shard()).group();
-        group.map_or(DiskFullness::Ample, |group| group.fullness())
+        group.map_or(DiskFullness::Ample, |group| group.disk_fullness())
     }
 
     fn order(&self) -> BatchNumbering {
@@ -213,7 +213,7 @@ impl CompletionTask {
             }
             match taken.iter().map(|it| it.effects).sum() {
                 ..=COMPLETED_INLINE => self.complete(&mut taken, &write_queues),
-                _ => in_place(|| self.complete(&mut taken, &write_queues)),
+                _ => run_blocking_in_place(|| self.complete(&mut taken, &write_queues)),
             }
             wake();
         }
@@ -238,7 +238,7 @@ impl CompletionTask {
 
     /// Flushes the queues that have waited long enough for more writes.
     fn flush_gathered(&mut self, write_queues: &WriteQueues) {
-        let now = clock::monotonic();
+        let now = clock::monotonic_now();
         for pending in self.queues.values_mut() {
             if pending.gathers_until.take_if(|until| *until <= now).is_some() {
                 write_queues.get(pending.queue_id).flush();
@@ -248,7 +248,7 @@ impl CompletionTask {
 }
 
 async fn sleep_until(moment: Option<Duration>) {
-    let wait = moment.unwrap_or_default().saturating_sub(clock::monotonic());
+    let wait = moment.unwrap_or_default().saturating_sub(clock::monotonic_now());
     tokio::time::sleep(wait).await;
 }
 
@@ -256,7 +256,7 @@ async fn sleep_until(moment: Option<Duration>) {
 mod tests {
     use std::sync::atomic::{AtomicBool, Ordering};
 
-    use aryavarth::{Effect, KeyspaceNumber};
+    use aryavarth::{KeyspaceNumber, WriteEffect};
     use aryavarth_write_path::QueueRouting;
 
     use super::*;
@@ -296,7 +296,7 @@ mod tests {
         for refused in [true, false] {
             refuses.store(refused, Ordering::SeqCst);
             let mut state = queue.lock();
-            state.stage(KeyspaceNumber::DEFAULT, b"key", Effect::Remove);
+            state.stage_write(KeyspaceNumber::DEFAULT, b"key", WriteEffect::Remove);
             state.flush();
         }
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
@@ -305,9 +305,9 @@ mod tests {
         // Use a timeout, because the task keeps running as long as the log can send more results.
         let ended = runtime.block_on(async { tokio::time::timeout(timeout, completing).await });
         assert!(ended.is_err());
-        assert_eq!(queue.outcomes().last_completed(), BatchNumber(2));
-        assert_eq!(queue.outcomes().failure(BatchNumber(1)), Some(BatchError::NotLed));
-        assert_eq!(queue.outcomes().failure(BatchNumber(2)), None);
+        assert_eq!(queue.batch_outcomes().last_completed_batch(), BatchNumber(2));
+        assert_eq!(queue.batch_outcomes().batch_error(BatchNumber(1)), Some(BatchError::NotLed));
+        assert_eq!(queue.batch_outcomes().batch_error(BatchNumber(2)), None);
         assert!(queue.lock().is_quiescent());
     }
 
@@ -319,7 +319,7 @@ mod tests {
         let mut builder = tokio::runtime::Builder::new_multi_thread();
         let runtime = builder.worker_threads(1).enable_time().build().unwrap();
         let mut transaction = write_queues.get(QueueId::FIRST).lock();
-        transaction.stage(KeyspaceNumber::DEFAULT, b"key", Effect::Remove);
+        transaction.stage_write(KeyspaceNumber::DEFAULT, b"key", WriteEffect::Remove);
         transaction.flush();
 
         // The runtime's single thread starts the tasks in the order in which they are spawned.

@@ -6,11 +6,11 @@
 
 use std::collections::BTreeMap;
 
-use aryavarth_acl::{AclStore, SharedUserUpdate, UsersToSave};
+use aryavarth_acl::{AclStore, ClusterUserUpdate, UserSaveScope};
 use aryavarth_connections::clients::{Clients, ConnectionOrigin};
 use aryavarth_connections::net::{WorkerMessage, Workers};
 use aryavarth_settings::{LiveConfig, Switch};
-use aryavarth_topology::shared::{SharedConfig, SharedEntry};
+use aryavarth_topology::shared::{SharedConfig, SharedConfigEntry};
 use aryavarth_topology::{Epoch, Topology};
 
 use super::{peer_port, redacted};
@@ -45,13 +45,14 @@ pub(crate) fn apply_cluster_config(server: &Server, topology: &Topology) {
     if (&old.users, &old.own_users) != (&new.users, &new.own_users) {
         adopt_users(&server.acl, &server.config, old, &new);
         let default = server.acl.default_login();
-        if let Err(why) = peer_port::check_adopted_user(&server.shared, default.cached_user()) {
+        if let Err(why) = peer_port::check_cluster_wide_user(&server.shared, default.cached_user())
+        {
             server.shutdown_with_error(why);
         }
         server.workers.all().iter().for_each(|worker| worker.send(WorkerMessage::CheckLogins));
         if is_first {
             close_early_clients(&server.clients, &server.workers);
-            server.warn_of_overridden_users();
+            server.warn_about_overridden_users();
         }
     }
     // Do not rewrite the ACL file for the first topology after startup. That topology predates the
@@ -59,7 +60,7 @@ pub(crate) fn apply_cluster_config(server: &Server, topology: &Topology) {
     if !is_first
         && new.users_saved > old.users_saved
         && let Some(path) = &server.config.snapshot().aclfile
-        && let Err(error) = server.acl.save(path, UsersToSave::InForce)
+        && let Err(error) = server.acl.save(path, UserSaveScope::InForce)
     {
         tracing::warn!(%error, "cannot save users");
     }
@@ -96,17 +97,17 @@ fn adopt_settings(server: &Server, adopted: &mut AppliedClusterConfig, new: &Sha
 }
 
 fn adopt_users(acl: &AclStore, config: &LiveConfig, old: &SharedConfig, new: &SharedConfig) {
-    let update = |name: &str, entry: &SharedEntry<Option<String>>| {
+    let update = |name: &str, entry: &SharedConfigEntry<Option<String>>| {
         let old = old.users.get(name);
         if old == Some(entry) {
-            return SharedUserUpdate::Unchanged;
+            return ClusterUserUpdate::Unchanged;
         }
-        let Some(line) = &entry.value else { return SharedUserUpdate::Deleted };
+        let Some(line) = &entry.value else { return ClusterUserUpdate::Deleted };
         match acl.parse_cluster_user(name, line) {
             Ok(user) if entry.deleted > old.and_then(|old| old.deleted) => {
-                SharedUserUpdate::Recreated(user)
+                ClusterUserUpdate::Recreated(user)
             }
-            Ok(user) => SharedUserUpdate::Changed(user),
+            Ok(user) => ClusterUserUpdate::Changed(user),
             // A newer release may have stored rules that this one cannot parse. Lock the user out,
             // because keeping the old rules could grant too much.
             Err(_) => {
@@ -114,7 +115,7 @@ fn adopt_users(acl: &AclStore, config: &LiveConfig, old: &SharedConfig, new: &Sh
                     user = name,
                     "cannot parse the rules of a cluster-wide user: the user is locked out"
                 );
-                SharedUserUpdate::Deleted
+                ClusterUserUpdate::Deleted
             }
         }
     };
@@ -130,7 +131,7 @@ fn adopt_users(acl: &AclStore, config: &LiveConfig, old: &SharedConfig, new: &Sh
 fn close_early_clients(clients: &Clients, workers: &Workers) {
     for client in clients.all() {
         if matches!(client.origin(), ConnectionOrigin::Network { .. } | ConnectionOrigin::File(_)) {
-            workers.kill(&client);
+            workers.kill_client(&client);
         }
     }
 }

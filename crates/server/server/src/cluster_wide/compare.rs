@@ -7,7 +7,7 @@ use aryavarth_acl::AclStore;
 use aryavarth_node::ClusterHandle;
 use aryavarth_settings::{Config, LiveConfig};
 use aryavarth_topology::shared::{
-    ConfigProfile, ConfigVariant, ProfileGroup, SharedConfig, SharedStatus,
+    ConfigProfile, ConfigProfileGroup, ConfigVariant, SharedConfig, SharedConfigStatus,
 };
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -49,13 +49,16 @@ pub(crate) fn config_digest(shared: &ClusterWideState, acl: &AclStore, live: &Li
 
 /// Returns the cluster-wide entries known to this node, and the differences between the node
 /// profiles in `groups`.
-pub(crate) fn status(cluster: Option<&ClusterHandle>, groups: &[ProfileGroup]) -> SharedStatus {
+pub(crate) fn cluster_config_status(
+    cluster: Option<&ClusterHandle>,
+    groups: &[ConfigProfileGroup],
+) -> SharedConfigStatus {
     let topology = cluster.and_then(|it| it.views.latest_view().topology.clone());
     let shared = topology.and_then(|topology| super::stored(&topology).ok()).unwrap_or_default();
     let (users, deleted_users) =
         shared.users.keys().cloned().partition(|name| shared.users[name].value.is_some());
     let settings = shared.settings.iter();
-    SharedStatus {
+    SharedConfigStatus {
         differing_settings: differing_settings(&shared, groups),
         differing_users: differing_users(&shared, groups),
         settings: settings
@@ -68,7 +71,7 @@ pub(crate) fn status(cluster: Option<&ClusterHandle>, groups: &[ProfileGroup]) -
 
 fn differing_settings(
     shared: &SharedConfig,
-    groups: &[ProfileGroup],
+    groups: &[ConfigProfileGroup],
 ) -> BTreeMap<String, Vec<ConfigVariant>> {
     let names: BTreeSet<&String> =
         groups.iter().flat_map(|it| it.profile.settings.keys()).collect();
@@ -82,7 +85,7 @@ fn differing_settings(
 
 fn differing_users(
     shared: &SharedConfig,
-    groups: &[ProfileGroup],
+    groups: &[ConfigProfileGroup],
 ) -> BTreeMap<String, Vec<ConfigVariant>> {
     let names = groups.iter().flat_map(|it| it.profile.users.keys()).chain(shared.users.keys());
     let differing = names.collect::<BTreeSet<_>>().into_iter().filter_map(|name| {
@@ -101,7 +104,7 @@ fn differing_users(
 /// Groups the nodes by their value. Returns `None` if they all agree with each other and with the
 /// cluster-wide value `wanted`, if there is one.
 fn variants<'g, T: Ord>(
-    groups: &'g [ProfileGroup],
+    groups: &'g [ConfigProfileGroup],
     wanted: Option<T>,
     value_of: impl Fn(&'g ConfigProfile) -> T,
     show: impl Fn(T) -> String,

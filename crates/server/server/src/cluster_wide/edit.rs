@@ -49,7 +49,7 @@ pub(crate) struct ChangeAuthor {
 impl ChangeAuthor {
     pub fn new(session: &Session, command: &'static CommandSpec) -> ChangeAuthor {
         let client = Arc::clone(session.client());
-        let login = session.login().clone();
+        let login = session.current_login().clone();
         ChangeAuthor { client, login, database: session.database(), command }
     }
 
@@ -57,11 +57,14 @@ impl ChangeAuthor {
     /// have accepted the command using outdated ACL rules.
     fn check(&self, acl: &AclStore, replicated: Option<&ReplicatedServerState>) -> CommandResult {
         let mut login = self.login.clone();
-        if revocation::is_revoked(acl, replicated, &self.client, &mut login) {
+        if revocation::is_login_revoked(acl, replicated, &self.client, &mut login) {
             return Err(REVOKED);
         }
         let words: Vec<&str> = self.command.full_name.split('|').collect();
-        login.cached_user().permits(self.command, &words[..], self.database).map_err(|_| REVOKED)
+        login
+            .cached_user()
+            .check_permissions(self.command, &words[..], self.database)
+            .map_err(|_| REVOKED)
     }
 
     /// Runs `store`, ensuring that the author stays connected to receive the reply even if the
@@ -86,7 +89,7 @@ impl ChangeAuthor {
 /// Applies `edit` to the cluster-wide entries and commits the result, retrying if a concurrent
 /// change wins. `edit` also receives the epoch with which to stamp new entries. Returns once all
 /// reachable nodes have applied the result.
-pub(super) fn update<T>(
+pub(super) fn update_cluster_config<T>(
     server: &Server,
     author: &ChangeAuthor,
     edit: impl Fn(&mut SharedConfig, u64) -> Result<T, CommandError>,
@@ -98,7 +101,7 @@ pub(super) fn update<T>(
     let outcome = loop {
         // Fetch the latest topology, because an edit that is a no-op against a stale one would be
         // silently lost.
-        let topology = node.newest_topology().map_err(command_error)?;
+        let topology = node.fetch_latest_topology().map_err(command_error)?;
         author.check(&server.acl, server.replicated.as_ref())?;
         let old = topology.settings().get(SHARED_SETTING);
         let mut shared = super::stored(&topology).map_err(|_| UNREADABLE)?;
@@ -114,7 +117,7 @@ pub(super) fn update<T>(
             )
         };
         let Err(error) = author.store_keeping_connection(&shared, store) else { break outcome };
-        let now = node.newest_topology().map_err(command_error)?;
+        let now = node.fetch_latest_topology().map_err(command_error)?;
         match now.settings().get(SHARED_SETTING) {
             // The change was committed, but the response was lost.
             Some(stored) if *stored == new => break outcome,
@@ -125,7 +128,7 @@ pub(super) fn update<T>(
     drop(editing);
     // Refresh the topology, because a lagging node may not have seen its own change yet. Errors are
     // ignored since the change is already committed.
-    let _ = node.newest_topology();
+    let _ = node.fetch_latest_topology();
     if let Some(member) = node.member() {
         node.runtime_handle().block_on(member.broadcast_topology());
     }

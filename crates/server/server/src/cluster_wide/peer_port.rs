@@ -4,7 +4,7 @@
 use aryavarth_acl::User;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_node::NodeError;
-use aryavarth_settings::{ChangeRejected, Config, LiveConfig, Switch};
+use aryavarth_settings::{Config, LiveConfig, RejectedChangeError, Switch};
 
 use super::ClusterWideState;
 
@@ -19,7 +19,7 @@ impl ClusterWideState {
             && config.peer_tls_cert_file.is_none()
             // If clients are restricted at startup, either `masterauth` serves as the cluster
             // secret or the node refuses to start.
-            && config.client_protection().is_none();
+            && config.active_access_control_setting().is_none();
         ClusterWideState { is_peer_port_open, ..ClusterWideState::default() }
     }
 }
@@ -30,7 +30,7 @@ pub(crate) fn check_setting(
     shared: &ClusterWideState,
     name: &str,
     value: &str,
-) -> Result<(), ChangeRejected> {
+) -> Result<(), RejectedChangeError> {
     let is_remote = || config.snapshot().peer_address.is_some_and(|it| !it.ip().is_loopback());
     let setting = match name {
         _ if !shared.is_peer_port_open || value.is_empty() => return Ok(()),
@@ -39,13 +39,13 @@ pub(crate) fn check_setting(
         "protected-mode" if value == "yes" && is_remote() => "protected-mode",
         _ => return Ok(()),
     };
-    Err(ChangeRejected { setting, why: NO_SECRET.to_owned() })
+    Err(RejectedChangeError { setting, why: NO_SECRET.to_owned() })
 }
 
 /// Rejects restrictions on the `default` user while the peer port is unauthenticated. Other users
 /// do not matter, because any client can act as an unrestricted `default`.
 pub(crate) fn check_user(shared: &ClusterWideState, user: &User) -> CommandResult {
-    let is_open = user.is_enabled() && user.needs_no_password() && user.is_unrestricted();
+    let is_open = user.is_enabled() && user.is_passwordless() && user.is_unrestricted();
     match shared.is_peer_port_open && user.name() == b"default" && !is_open {
         true => Err(CommandError::from_reason(NO_SECRET)),
         false => Ok(()),
@@ -54,7 +54,7 @@ pub(crate) fn check_user(shared: &ClusterWideState, user: &User) -> CommandResul
 
 /// Fails if this node was restarted without the cluster secret although the cluster-wide `default`
 /// user is restricted.
-pub(super) fn check_adopted_user(
+pub(super) fn check_cluster_wide_user(
     shared: &ClusterWideState,
     default: &User,
 ) -> Result<(), NodeError> {

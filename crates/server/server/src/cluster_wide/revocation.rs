@@ -14,19 +14,19 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::proxy::replicated::ReplicatedServerState;
 
-/// Hashes a user's ACL line for [`Client::authored_acl_rules`]. `line` is `None` for a deleted
+/// Hashes a user's ACL line for [`Client::has_authored_acl_rules`]. `line` is `None` for a deleted
 /// user.
 pub(super) fn hash_acl_line(line: Option<&[u8]>) -> u64 {
     xxh3_64(line.unwrap_or_default())
 }
 
 pub(crate) fn has_deleted_own_user(client: &Client) -> bool {
-    client.authored_acl_rules(hash_acl_line(None))
+    client.has_authored_acl_rules(hash_acl_line(None))
 }
 
 /// Returns whether an authenticated client's login has been revoked, so that it must be
 /// disconnected.
-pub(crate) fn is_revoked(
+pub(crate) fn is_login_revoked(
     acl: &AclStore,
     replicated: Option<&ReplicatedServerState>,
     client: &Client,
@@ -37,6 +37,6 @@ pub(crate) fn is_revoked(
     // Like Redis, the leader keeps connections whose password was removed, so that applications can
     // switch to a new password one at a time.
     let is_accepted = login.has_valid_password() || replicated.leadership.term().is_some();
-    let is_author = || client.authored_acl_rules(hash_acl_line(Some(&user.to_acl_line())));
+    let is_author = || client.has_authored_acl_rules(hash_acl_line(Some(&user.to_acl_line())));
     !(user.is_enabled() && is_accepted || is_author())
 }

@@ -2,9 +2,9 @@
 
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_settings::{Assignments, ConfigChanges, LiveConfig, SetError};
-use aryavarth_topology::shared::{SharedConfig, SharedEntry};
+use aryavarth_topology::shared::{SharedConfig, SharedConfigEntry};
 
-use super::edit::{ChangeAuthor, update};
+use super::edit::{ChangeAuthor, update_cluster_config};
 use super::{peer_port, users};
 use crate::cluster_wide::ClusterWideState;
 use crate::server::Server;
@@ -17,7 +17,7 @@ pub(crate) fn set(
     values: &[(&str, String)],
 ) -> CommandResult {
     check_protections(&server.config, &server.shared, values)?;
-    update(server, author, |shared, epoch| {
+    update_cluster_config(server, author, |shared, epoch| {
         values.iter().for_each(|(name, value)| put(shared, epoch, name, value));
         Ok(())
     })
@@ -29,13 +29,13 @@ pub(crate) fn unset(
     author: &ChangeAuthor,
     names: &[&str],
 ) -> Result<usize, CommandError> {
-    update(server, author, |shared, _| {
+    update_cluster_config(server, author, |shared, _| {
         Ok(names.iter().filter_map(|name| shared.settings.remove(*name)).count())
     })
 }
 
 /// Implements `CONFIG SET` on a replicated server, applying either all values or none.
-pub(crate) fn assign(
+pub(crate) fn apply_config_set(
     server: &Server,
     author: &ChangeAuthor,
     values: &Assignments,
@@ -45,7 +45,8 @@ pub(crate) fn assign(
     // Apply the local values first, because they can be rolled back and the cluster-wide values may
     // depend on them.
     let before = set_local(server, &values.local)?.before;
-    if let Err(error) = update(server, author, |shared, epoch| edit(server, shared, epoch, values))
+    if let Err(error) =
+        update_cluster_config(server, author, |shared, epoch| edit(server, shared, epoch, values))
     {
         let old: Vec<_> =
             values.local.iter().map(|(name, _)| (*name, before.display_value(name))).collect();
@@ -83,7 +84,9 @@ fn edit(
 }
 
 fn put(shared: &mut SharedConfig, epoch: u64, name: &str, value: &str) {
-    shared.settings.insert(name.into(), SharedEntry { value: value.into(), epoch, deleted: None });
+    shared
+        .settings
+        .insert(name.into(), SharedConfigEntry { value: value.into(), epoch, deleted: None });
 }
 
 /// Rejects security settings that could be bypassed through an unauthenticated peer port.

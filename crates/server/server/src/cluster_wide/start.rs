@@ -36,18 +36,18 @@ pub(crate) fn defer_accepting_clients(cluster: Option<&ClusterHandle>, shared: &
 
 /// Blocks until the newly started node's topology is current or the timeout expires, and then
 /// starts accepting connections.
-pub(crate) fn admit_clients(
+pub(crate) fn wait_then_accept_clients(
     cluster: &ClusterHandle,
     shared: &ClusterWideState,
     workers: &Workers,
     shutdown: &Shutdown,
 ) {
-    let begun = clock::monotonic();
-    while cluster.member().is_some_and(|member| !member.confirm_topology()) {
+    let begun = clock::monotonic_now();
+    while cluster.member().is_some_and(|member| !member.check_topology_current()) {
         let has_entries = topology_settings::get(cluster, SHARED_SETTING).is_some();
         let timeout = if has_entries { TIMEOUT } else { TIMEOUT_WITHOUT_ENTRIES };
-        if clock::monotonic().saturating_sub(begun) >= cluster.timing.scale(timeout)
-            || shutdown.is_requested_within(POLL_INTERVAL)
+        if clock::monotonic_now().saturating_sub(begun) >= cluster.timing.scale(timeout)
+            || shutdown.wait_timeout(POLL_INTERVAL)
         {
             if has_entries {
                 tracing::warn!("no leader is known: using the last known cluster-wide users");
@@ -56,5 +56,5 @@ pub(crate) fn admit_clients(
         }
     }
     shared.holds_clients.store(false, Ordering::Release);
-    workers.wake();
+    workers.wake_all();
 }

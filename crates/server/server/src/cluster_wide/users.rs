@@ -4,11 +4,11 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
-use aryavarth_acl::{AclStore, BaseUser, DeleteDefaultError, FileError, User};
+use aryavarth_acl::{AclStore, DeleteDefaultUserError, FileError, User, UserUpdateBase};
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_topology::shared::{SharedConfig, SharedEntry};
+use aryavarth_topology::shared::{SharedConfig, SharedConfigEntry};
 
-use super::edit::{ChangeAuthor, UNREADABLE, update};
+use super::edit::{ChangeAuthor, UNREADABLE, update_cluster_config};
 use super::peer_port;
 use crate::server::Server;
 
@@ -23,7 +23,9 @@ pub(crate) fn set(
     name: &str,
     rules: &[Vec<u8>],
 ) -> CommandResult {
-    update(server, author, |shared, epoch| apply_rules(server, shared, epoch, name, rules))
+    update_cluster_config(server, author, |shared, epoch| {
+        apply_rules(server, shared, epoch, name, rules)
+    })
 }
 
 /// Applies ACL rules to a cluster-wide user. If it has no entry yet, this node's local user of that
@@ -37,13 +39,15 @@ pub(super) fn apply_rules<R: AsRef<[u8]>>(
 ) -> CommandResult {
     let acl = &server.acl;
     let basis = match shared.users.get(name).map(|entry| &entry.value) {
-        Some(Some(line)) => BaseUser::Existing(Arc::new(
+        Some(Some(line)) => UserUpdateBase::Existing(Arc::new(
             acl.parse_cluster_user(name, line).map_err(|_| UNREADABLE)?,
         )),
-        Some(None) => BaseUser::New,
-        None => acl.get(name.as_bytes()).map_or(BaseUser::New, BaseUser::Existing),
+        Some(None) => UserUpdateBase::New,
+        None => acl.get(name.as_bytes()).map_or(UserUpdateBase::New, UserUpdateBase::Existing),
     };
-    let user = acl.draft_user(name.as_bytes(), basis, rules).map_err(CommandError::from_reason)?;
+    let user = acl
+        .preview_user_with_rules(name.as_bytes(), basis, rules)
+        .map_err(CommandError::from_reason)?;
     peer_port::check_user(&server.shared, &user)?;
     put(acl, shared, epoch, &user)
 }
@@ -51,7 +55,7 @@ pub(super) fn apply_rules<R: AsRef<[u8]>>(
 fn put(acl: &AclStore, shared: &mut SharedConfig, epoch: u64, user: &User) -> CommandResult {
     let name = to_utf8_string(user.name())?;
     let line = to_utf8_string(&user.to_acl_line())?;
-    if !acl.user_round_trips(user) {
+    if !acl.can_round_trip_user(user) {
         return Err(AMBIGUOUS);
     }
     let deleted = match shared.users.get(&name) {
@@ -59,7 +63,7 @@ fn put(acl: &AclStore, shared: &mut SharedConfig, epoch: u64, user: &User) -> Co
         // An earlier user of this name may have been deleted without leaving a tombstone.
         None => (shared.own_users.is_some() && acl.get(user.name()).is_none()).then_some(epoch),
     };
-    shared.users.insert(name, SharedEntry { value: Some(line), epoch, deleted });
+    shared.users.insert(name, SharedConfigEntry { value: Some(line), epoch, deleted });
     Ok(())
 }
 
@@ -71,12 +75,12 @@ pub(crate) fn delete(
     names: &[String],
 ) -> Result<usize, CommandError> {
     if names.iter().any(|name| name == "default") {
-        return Err(CommandError::from_reason(DeleteDefaultError));
+        return Err(CommandError::from_reason(DeleteDefaultUserError));
     }
-    update(server, author, |shared, epoch| {
+    update_cluster_config(server, author, |shared, epoch| {
         let existed = |name: &&String| {
             let is_local = server.acl.get(name.as_bytes()).is_some();
-            let entry = SharedEntry { value: None, epoch, deleted: Some(epoch) };
+            let entry = SharedConfigEntry { value: None, epoch, deleted: Some(epoch) };
             let old = shared.users.insert((*name).clone(), entry);
             old.map_or(is_local, |old| old.value.is_some())
         };
@@ -90,7 +94,7 @@ pub(crate) fn unset(
     author: &ChangeAuthor,
     names: &[String],
 ) -> Result<usize, CommandError> {
-    update(server, author, |shared, _| {
+    update_cluster_config(server, author, |shared, _| {
         if let Some(own) = &mut shared.own_users {
             own.extend(names.iter().cloned());
         }
@@ -106,10 +110,10 @@ pub(crate) fn load(server: &Server, author: &ChangeAuthor, path: &Path) -> Comma
         return Err(CommandError::from_reason(FileError::OpenDefault(path.to_owned())));
     }
     let names: BTreeSet<&[u8]> = file.users().map(User::name).collect();
-    update(server, author, |shared, epoch| {
+    update_cluster_config(server, author, |shared, epoch| {
         // If the file omits `default`, keep the current user rather than reverting to this node's
         // `requirepass`, which may be a revoked password.
-        if !names.contains(&b"default"[..]) && acl.default_login().needs_no_authentication() {
+        if !names.contains(&b"default"[..]) && acl.default_login().is_auth_optional() {
             return Err(CommandError::from_reason(FileError::NoDefault(path.to_owned())));
         }
         shared.own_users = Some(["default".to_owned()].into());
@@ -121,7 +125,7 @@ pub(crate) fn load(server: &Server, author: &ChangeAuthor, path: &Path) -> Comma
 /// Implements `ACL SAVE` by making every node write its ACL file. Otherwise, `ACL LOAD` after a
 /// failover would restore stale users.
 pub(crate) fn save(server: &Server, author: &ChangeAuthor) -> CommandResult {
-    update(server, author, |shared, epoch| {
+    update_cluster_config(server, author, |shared, epoch| {
         shared.users_saved = Some(epoch);
         Ok(())
     })

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use aryavarth_acl::shared::{BaseUser, SharedUserUpdate, UsersToSave};
+use aryavarth_acl::shared::{ClusterUserUpdate, UserSaveScope, UserUpdateBase};
 use aryavarth_acl::*;
 use aryavarth_topology::Database;
 
@@ -30,7 +30,7 @@ fn line(store: &AclStore) -> String {
 fn run(store: &AclStore, request: &str) -> String {
     let words: Vec<&str> = request.split(' ').collect();
     let spec = registry::resolve(words.as_slice()).unwrap();
-    match store.get(b"alice").unwrap().permits(spec, words.as_slice(), Database::FIRST) {
+    match store.get(b"alice").unwrap().check_permissions(spec, words.as_slice(), Database::FIRST) {
         Ok(()) => "ok".to_owned(),
         Err(denial) => {
             String::from_utf8(denial.denied_object(spec, words.as_slice()).to_vec()).unwrap()
@@ -45,8 +45,13 @@ fn a_stored_user_may_have_more_patterns_than_a_client_can_add() {
     let acl = AclStore::new(registry::specs());
     acl.parse_cluster_user("alice", &line).unwrap();
     acl.replace(file::parse(line.as_bytes(), acl.commands).unwrap());
-    let draft =
-        |rule| acl.draft_user(b"alice", BaseUser::Existing(acl.get(b"alice").unwrap()), &[rule]);
+    let draft = |rule| {
+        acl.preview_user_with_rules(
+            b"alice",
+            UserUpdateBase::Existing(acl.get(b"alice").unwrap()),
+            &[rule],
+        )
+    };
     assert!(!draft("off").unwrap().is_enabled());
     assert!(matches!(draft("~more*"), Err(SetUserError::Rule(_, RuleError::Cost))));
 }
@@ -74,7 +79,7 @@ fn only_a_lost_permission_that_a_command_may_use_revokes_it() {
         set(&store, change).unwrap();
         let user = store.get(b"alice").unwrap();
         let spec = registry::resolve(&[command][..]);
-        assert_eq!(user.retains_permissions_of(&earlier, spec.unwrap()), is_kept, "{change}");
+        assert_eq!(user.covers_command_permissions(&earlier, spec.unwrap()), is_kept, "{change}");
     }
 }
 
@@ -113,9 +118,9 @@ fn the_default_user_is_as_in_redis() {
     let store = AclStore::new(registry::specs());
     assert_eq!(store.acl_lines(), [b"user default on nopass sanitize-payload ~* &* +@all"]);
     assert!(store.get(b"default").unwrap().is_unrestricted());
-    assert!(store.default_login().needs_no_authentication());
+    assert!(store.default_login().is_auth_optional());
     store.set_default_password(Some(b"secret"));
-    assert!(!store.default_login().needs_no_authentication());
+    assert!(!store.default_login().is_auth_optional());
     assert!(store.authenticate(b"default", b"secret").is_ok());
     store.set_default_password(None);
     assert!(store.authenticate(b"default", b"anything").is_ok());
@@ -254,7 +259,7 @@ fn denial_messages_match_redis() {
     let message = |request: &str| {
         let words: Vec<&str> = request.split(' ').collect();
         let spec = registry::resolve(words.as_slice()).unwrap();
-        let denial = user.permits(spec, words.as_slice(), Database::FIRST).unwrap_err();
+        let denial = user.check_permissions(spec, words.as_slice(), Database::FIRST).unwrap_err();
         (denial.message(&user, spec), denial.reason().name())
     };
     assert_eq!(
@@ -309,9 +314,9 @@ fn a_connection_sees_changes_and_deletion() {
     let mut login = store.authenticate(b"alice", b"").unwrap();
     let get = registry::find(b"get").unwrap();
     let may = |login: &mut Login| {
-        login
-            .user(&store)
-            .map(|user| user.permits(get, ["get", "k"].as_slice(), Database::FIRST).is_ok())
+        login.user(&store).map(|user| {
+            user.check_permissions(get, ["get", "k"].as_slice(), Database::FIRST).is_ok()
+        })
     };
     assert_eq!(may(&mut login), Some(true));
     set(&store, "-get").unwrap();
@@ -320,7 +325,7 @@ fn a_connection_sees_changes_and_deletion() {
     assert_eq!(may(&mut login), None);
     set(&store, "on nopass +@all ~*").unwrap();
     assert_eq!(may(&mut login), None, "another user of the same name");
-    assert_eq!(store.delete_users(&["alice", "default"]), Err(DeleteDefaultError));
+    assert_eq!(store.delete_users(&["alice", "default"]), Err(DeleteDefaultUserError));
     assert!(store.get(b"alice").is_some());
 }
 
@@ -352,12 +357,12 @@ fn a_file_keeps_the_users() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("users.acl");
     let store = alice("on >p ~a +get (+set ~b)");
-    store.save(&path, aryavarth_acl::UsersToSave::Own).unwrap();
+    store.save(&path, aryavarth_acl::UserSaveScope::Own).unwrap();
     let other = AclStore::new(registry::specs());
     other.load(&path).unwrap();
     assert_eq!(other.acl_lines(), store.acl_lines());
     store.set_user(b"bob", &["on"]).unwrap();
-    store.save(&path, aryavarth_acl::UsersToSave::Own).unwrap();
+    store.save(&path, aryavarth_acl::UserSaveScope::Own).unwrap();
     other.load(&path).unwrap();
     assert_eq!(other.acl_lines(), store.acl_lines());
     assert_eq!(directory.path().read_dir().unwrap().count(), 1, "no temporary file stays");
@@ -405,16 +410,17 @@ fn cluster_wide_users_hide_those_of_the_file_until_they_are_unset() {
     load(&acl);
     let own = acl.acl_lines();
     let mut login = acl.authenticate(b"alice", b"own").unwrap();
-    let alice = acl.draft_user(b"alice", BaseUser::New, &["on", ">shared"]).unwrap();
+    let alice =
+        acl.preview_user_with_rules(b"alice", UserUpdateBase::New, &["on", ">shared"]).unwrap();
     let entries =
-        [(&b"alice"[..], SharedUserUpdate::Changed(alice)), (b"bob", SharedUserUpdate::Deleted)];
+        [(&b"alice"[..], ClusterUserUpdate::Changed(alice)), (b"bob", ClusterUserUpdate::Deleted)];
     acl.set_cluster_users(entries.into(), None);
     for _ in 0..2 {
         assert!(login.user(&acl).is_some());
         assert!(acl.authenticate(b"alice", b"shared").is_ok());
         assert!(acl.authenticate(b"alice", b"own").is_err());
         assert!(acl.get(b"bob").is_none());
-        assert_eq!(acl.saved_lines(UsersToSave::Own), own);
+        assert_eq!(acl.acl_lines_to_save(UserSaveScope::Own), own);
         load(&acl);
     }
     acl.set_cluster_users(BTreeMap::new(), None);

@@ -9,7 +9,7 @@ use aryavarth_connections::clients::{ClientIdAssignment, ConnectionOrigin};
 use aryavarth_connections::net::ColdReadDetector;
 use aryavarth_connections::session::Session;
 use aryavarth_keyspace::handles::context::{CommandMode, Visibility};
-use aryavarth_keyspace::testing::RefusingLog;
+use aryavarth_keyspace::testing::RejectingLog;
 use aryavarth_node::StartupMode;
 use aryavarth_resp::{Args, OwnedRequest, Protocol, Reply};
 use aryavarth_settings::{Config, ConfigSources};
@@ -35,11 +35,11 @@ impl Client<'_> {
     ) -> R {
         let request = OwnedRequest::from_arguments(words.iter().map(|word| word.as_bytes()));
         let args = request.args();
-        let entry = registry::resolve(&args).unwrap().entry();
+        let entry = registry::resolve(&args).unwrap().to_resolved();
         let how = (CommandMode::Single, Visibility::Uncommitted);
         let mut cx =
             ServerContext::new(&mut self.turn, &mut self.session, entry, QueueId::FIRST, how);
-        cx.turn.access.allow_making_room();
+        cx.turn.access.enable_auto_propose();
         run(&mut cx, args)
     }
 
@@ -64,7 +64,7 @@ pub fn with_client(test: impl FnOnce(&mut Client<'_>, &AtomicBool)) {
     let disk = Arc::new(SimDisk::new());
     let (mut server, _) =
         build_server(disk, config, &ConfigSources::default(), tls, &StartupMode::Resume).unwrap();
-    let log = Arc::new(RefusingLog::new(server.data.store_for_tests().clone()));
+    let log = Arc::new(RejectingLog::new(server.data.store_for_tests().clone()));
     Arc::get_mut(&mut Arc::get_mut(&mut server).unwrap().data)
         .unwrap()
         .replace_queues(WriteQueues::new(QueueRouting::One, [Arc::clone(&log) as Arc<dyn Log>]));

@@ -12,7 +12,7 @@
 pub(crate) mod client;
 
 use aryavarth::UnixMillis;
-use aryavarth_acl::spec::{Properties, RunsOn, SpecialCommand, arg};
+use aryavarth_acl::spec::{CommandProperties, ExecutingNode, SpecialCommand, arg};
 use aryavarth_acl::{AclStore, DenialReason, LogContext, LogEvent};
 use aryavarth_base::clock;
 use aryavarth_keyspace::error::{CommandError, CommandResult, truncate_for_error};
@@ -26,12 +26,12 @@ use crate::version::REDIS_VERSION;
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("ping", ping)
-        .special(SpecialCommand::Ping)
-        .runs_on(RunsOn::Node)
-        .property(Properties::REPORTS)
-        .property(Properties::NEEDS_NO_KEY_LOCK)
-        .property(Properties::REPLAYABLE)
-        .property(Properties::RUNS_WHILE_SUBSCRIBED)
+        .special_case(SpecialCommand::Ping)
+        .runs_on(ExecutingNode::Node)
+        .property(CommandProperties::ALLOWED_IN_CONSOLE)
+        .property(CommandProperties::NEEDS_NO_KEY_LOCK)
+        .property(CommandProperties::REPLAYABLE)
+        .property(CommandProperties::RUNS_WHILE_SUBSCRIBED)
         .arity(-1)
         .flags("fast")
         .node_independent()
@@ -39,17 +39,17 @@ pub(super) const COMMANDS: &[Command] = &[
         .docs("Replies PONG, or with its argument", "1.0.0", "O(1)")
         .arguments(&[arg::string("message").optional()]),
     Command::new("echo", echo)
-        .runs_on(RunsOn::Node)
-        .property(Properties::REPORTS)
+        .runs_on(ExecutingNode::Node)
+        .property(CommandProperties::ALLOWED_IN_CONSOLE)
         .arity(2)
         .flags("fast loading stale")
         .node_independent()
         .docs("Replies with its argument", "1.0.0", "O(N) for N bytes")
         .arguments(&[arg::string("message")]),
     Command::new("auth", auth)
-        .special(SpecialCommand::Auth)
-        .runs_on(RunsOn::Node)
-        .property(Properties::CHANGES_SESSION)
+        .special_case(SpecialCommand::Auth)
+        .runs_on(ExecutingNode::Node)
+        .property(CommandProperties::CHANGES_SESSION)
         .arity(-2)
         .flags("fast noscript loading stale no_auth allow_busy")
         .docs(
@@ -59,9 +59,9 @@ pub(super) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::string("username").optional().since("6.0.0"), arg::string("password")]),
     Command::new("hello", hello)
-        .special(SpecialCommand::Hello)
-        .runs_on(RunsOn::Node)
-        .property(Properties::CHANGES_SESSION)
+        .special_case(SpecialCommand::Hello)
+        .runs_on(ExecutingNode::Node)
+        .property(CommandProperties::CHANGES_SESSION)
         .arity(-1)
         .flags("fast noscript loading stale no_auth allow_busy")
         .docs("Chooses the protocol version, can log in, and describes the server", "6.0.0", "O(1)")
@@ -80,8 +80,8 @@ pub(super) const COMMANDS: &[Command] = &[
         )
         .optional()]),
     Command::new("reset", reset)
-        .runs_on(RunsOn::Node)
-        .property(Properties::RUNS_WHILE_SUBSCRIBED)
+        .runs_on(ExecutingNode::Node)
+        .property(CommandProperties::RUNS_WHILE_SUBSCRIBED)
         .arity(1)
         .flags("fast noscript loading stale no_auth allow_busy")
         .runs_in_multi()
@@ -91,17 +91,17 @@ pub(super) const COMMANDS: &[Command] = &[
             "O(N) for N subscriptions, watched keys and queued commands",
         ),
     Command::new("quit", quit)
-        .runs_on(RunsOn::Node)
-        .property(Properties::RUNS_WHILE_SUBSCRIBED)
+        .runs_on(ExecutingNode::Node)
+        .property(CommandProperties::RUNS_WHILE_SUBSCRIBED)
         .arity(-1)
         .flags("fast noscript loading stale no_auth allow_busy")
         .runs_in_multi()
         .docs("Replies OK, and then disconnects", "1.0.0", "O(1)"),
     Command::new("select", select)
-        .special(SpecialCommand::Select)
-        .runs_on(RunsOn::Node)
-        .property(Properties::REPLAYABLE)
-        .property(Properties::CHANGES_SESSION)
+        .special_case(SpecialCommand::Select)
+        .runs_on(ExecutingNode::Node)
+        .property(CommandProperties::REPLAYABLE)
+        .property(CommandProperties::CHANGES_SESSION)
         .arity(2)
         .flags("fast loading stale")
         .docs("Chooses the database for this connection's later commands", "1.0.0", "O(1)")
@@ -113,13 +113,13 @@ fn ping(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     let client = cx.session.client();
     if args.len() < 3 && cx.session.protocol() == Protocol::Two && client.is_subscriber() {
         // A RESP2 subscriber gets an array reply, so that it can be parsed like a Pub/Sub message.
-        reply.array(2);
+        reply.array_header(2);
         reply.bulk(b"pong");
         reply.bulk(args.get(1).unwrap_or_default());
         return Ok(());
     }
     match (args.get(1), args.len()) {
-        (None, _) => reply.simple("PONG"),
+        (None, _) => reply.simple_string("PONG"),
         (Some(message), 2) => reply.bulk(message),
         _ => return Err(CommandError::WrongArguments("ping")),
     }
@@ -137,7 +137,7 @@ fn auth(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     let (name, password): (&[u8], &[u8]) = match args.len() {
         2 => {
             let default = cx.server().acl.default_login();
-            if default.cached_user().needs_no_password() {
+            if default.cached_user().is_passwordless() {
                 return Err(CommandError::text(
                     "ERR AUTH <password> called without any password configured for the default \
                      user. Are you sure your configuration is correct?",
@@ -199,16 +199,16 @@ pub(crate) fn has_invalid_credentials(
 ) -> bool {
     if spec.special == SpecialCommand::Auth
         && args.len() == 2
-        && acl.default_login().cached_user().needs_no_password()
+        && acl.default_login().cached_user().is_passwordless()
     {
         return true;
     }
-    credentials(spec, args)
+    parse_credentials(spec, args)
         .is_some_and(|(name, password)| acl.authenticate(name, password).is_err())
 }
 
 /// Returns the user name and password if the request is a login attempt.
-pub(crate) fn credentials<'a>(
+pub(crate) fn parse_credentials<'a>(
     spec: &RegisteredCommand,
     args: Args<'a>,
 ) -> Option<(&'a [u8], &'a [u8])> {
@@ -250,7 +250,7 @@ fn parse_hello(args: Args<'_>) -> Result<HelloOptions<'_>, CommandError> {
                 at += 3;
             }
             (Some(name), _) if args.matches_keyword(at, "SETNAME") => {
-                greeting.name = Some(client::checked_name(name)?);
+                greeting.name = Some(client::validate_client_name(name)?);
                 at += 2;
             }
             _ => {
@@ -278,7 +278,7 @@ fn hello(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
         ));
     }
     if let Some(name) = greeting.name {
-        cx.session.client().set_names(|names| names.name = name.to_owned());
+        cx.session.client().update_names(|names| names.name = name.to_owned());
     }
     if let Some(protocol) = greeting.protocol {
         cx.session.set_protocol(protocol);
@@ -286,23 +286,23 @@ fn hello(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
     }
     let config = cx.server().config.snapshot();
     let zone = Some(&config.availability_zone).filter(|zone| !zone.is_empty());
-    reply.map(7 + usize::from(zone.is_some()));
-    reply.field("server").bulk(b"redis");
-    reply.field("version").bulk(REDIS_VERSION.as_bytes());
-    reply.field("proto").integer(cx.session.protocol().number());
-    reply.field("id").integer(cx.session.client().id().0 as i64);
-    reply.field("mode").bulk(if cx.server().data.is_sharded() {
+    reply.map_header(7 + usize::from(zone.is_some()));
+    reply.map_key("server").bulk(b"redis");
+    reply.map_key("version").bulk(REDIS_VERSION.as_bytes());
+    reply.map_key("proto").integer(cx.session.protocol().version_number());
+    reply.map_key("id").integer(cx.session.client().id().0 as i64);
+    reply.map_key("mode").bulk(if cx.server().data.is_sharded() {
         b"cluster"
     } else {
         b"standalone"
     });
     reply.bulk(b"role");
     let followed = cx.server().reported_leader(cx.session);
-    let is_replica = cx.server().replica.refuses_writes() || followed.is_some();
+    let is_replica = cx.server().replica.is_read_only() || followed.is_some();
     reply.bulk(if is_replica { b"replica" } else { b"master" });
-    reply.field("modules").array(0);
+    reply.map_key("modules").array_header(0);
     if let Some(zone) = zone {
-        reply.field("availability_zone").bulk(zone.as_bytes());
+        reply.map_key("availability_zone").bulk(zone.as_bytes());
     }
     Ok(())
 }
@@ -314,7 +314,7 @@ fn reset(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> 
     let login = cx.server().acl.default_login();
     cx.session.reset(login);
     reply.set_protocol(Protocol::Two);
-    reply.simple("RESET");
+    reply.simple_string("RESET");
     Ok(())
 }
 
@@ -328,7 +328,7 @@ fn quit(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> C
 /// `SELECT index`
 fn select(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let database = aryavarth_commands::database::parse(&cx.data_context(), &args[1])?;
-    cx.session.select(cx.session.database().select(database));
+    cx.session.select_database(cx.session.database().select(database));
     reply.ok();
     Ok(())
 }

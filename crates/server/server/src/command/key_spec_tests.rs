@@ -86,9 +86,9 @@ fn failed_key_extraction_reports_the_reason() {
 #[test]
 fn too_few_arguments_yield_what_is_there() {
     let spec = find(b"copy").unwrap();
-    assert_eq!(spec.keys(["copy"].as_slice()).count(), 0);
-    assert_eq!(spec.keys(["copy", "a"].as_slice()).count(), 1);
-    assert_eq!(find(b"bitop").unwrap().keys(["bitop"].as_slice()).count(), 0);
+    assert_eq!(spec.key_indexes(["copy"].as_slice()).count(), 0);
+    assert_eq!(spec.key_indexes(["copy", "a"].as_slice()).count(), 1);
+    assert_eq!(find(b"bitop").unwrap().key_indexes(["bitop"].as_slice()).count(), 0);
 }
 
 #[test]

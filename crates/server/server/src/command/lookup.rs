@@ -1,6 +1,6 @@
 //! Looks up the command for a request, and builds the errors for unknown commands.
 
-use aryavarth_acl::spec::{Properties, absent};
+use aryavarth_acl::spec::{CommandProperties, absent};
 use aryavarth_keyspace::RequestOrigin;
 use aryavarth_keyspace::error::{CommandError, truncate_for_error};
 use aryavarth_resp::Args;
@@ -41,7 +41,7 @@ pub(crate) fn resolve(
 fn unknown_subcommand(spec: &RegisteredCommand, name: &[u8]) -> CommandError {
     let container = spec.name.to_uppercase();
     let shown = truncate_for_error(name);
-    let reason = if spec.has(Properties::MANAGES_CLUSTER) {
+    let reason = if spec.has_property(CommandProperties::MANAGES_CLUSTER) {
         cluster::unsupported_reason(name)
     } else {
         None
@@ -56,7 +56,7 @@ fn unknown_subcommand(spec: &RegisteredCommand, name: &[u8]) -> CommandError {
 /// to a known unsupported feature, which is then named.
 #[cold]
 fn unknown(name: &[u8], args: Args<'_>) -> CommandError {
-    if let Some(kind) = absent::missing_feature(name) {
+    if let Some(kind) = absent::missing_feature_for_command(name) {
         return CommandError::new(format!(
             "ERR unknown command '{}': this server does not support {kind}",
             String::from_utf8_lossy(name)

@@ -231,11 +231,11 @@ fn unnamed(
 fn opens_keys(client: &mut Client<'_>, command: &RegisteredCommand, words: &[&str]) -> bool {
     client.with_context(words, |cx, args| {
         cx.mode = CommandMode::Transaction;
-        cx.turn.access.record_opened_keys();
+        cx.turn.access.start_tracking_opened_keys();
         let mut bytes = Vec::new();
         // Ignore the result. Most generated requests fail, but some open keys before they do.
         let _ = cx.run(args, &mut Reply::new(&mut bytes, Protocol::Two));
-        cx.queue().flush();
+        cx.lock_write_queue().flush();
         let opened = cx.turn.access.take_opened_keys();
         let has_opened = !opened.is_empty();
         let unnamed = unnamed(command, args, opened);

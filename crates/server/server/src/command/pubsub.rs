@@ -10,7 +10,7 @@
 use std::sync::Arc;
 
 use aryavarth_acl::spec::flags::Flags;
-use aryavarth_acl::spec::{ChannelArguments, Properties, SpecialCommand, arg};
+use aryavarth_acl::spec::{ChannelArguments, CommandProperties, SpecialCommand, arg};
 use aryavarth_commands::help;
 use aryavarth_connections::clients::{Publication, SubscriptionKind};
 use aryavarth_connections::notify::registry::{PatternSearch, SubscriberRegistry};
@@ -64,7 +64,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::new("ssubscribe", ssubscribe)
         .arity(-2)
         .flags("pubsub noscript loading stale")
-        .keys_in(1, -1, 1, "not_key")
+        .keys_in_range(1, -1, 1, "not_key")
         .subscribes()
         .channels(ChannelArguments::All)
         .docs("Starts to receive the messages of shard channels", "7.0.0", "O(N) for N channels")
@@ -72,7 +72,7 @@ pub(super) const COMMANDS: &[Command] = &[
     Command::new("sunsubscribe", sunsubscribe)
         .arity(-1)
         .flags("pubsub noscript loading stale")
-        .keys_in(1, -1, 1, "not_key")
+        .keys_in_range(1, -1, 1, "not_key")
         .subscribes()
         .docs(
             "Ends the subscriptions to some or all shard channels",
@@ -82,8 +82,8 @@ pub(super) const COMMANDS: &[Command] = &[
         .arguments(&[arg::string("shardchannel").optional().multiple()]),
     Command::new("publish", publish)
         .may_take_long_if(|args| args[1].len() > SHORT_CHANNEL)
-        .property(Properties::REPLAYABLE)
-        .property(Properties::PUBLISHES)
+        .property(CommandProperties::REPLAYABLE)
+        .property(CommandProperties::PUBLISHES)
         .arity(3)
         .flags("fast pubsub loading stale")
         .channels(ChannelArguments::First)
@@ -95,8 +95,8 @@ pub(super) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::string("channel"), arg::string("message")]),
     Command::new("spublish", spublish)
-        .property(Properties::REPLAYABLE)
-        .property(Properties::PUBLISHES)
+        .property(CommandProperties::REPLAYABLE)
+        .property(CommandProperties::PUBLISHES)
         .arity(3)
         .flags("fast pubsub loading stale")
         .key(1, "not_key")
@@ -113,7 +113,7 @@ pub(super) const COMMANDS: &[Command] = &[
 const SUBCOMMANDS: &[Command] = &[
     Command::new("pubsub|channels", channels)
         .may_take_long_if(|args| args.len() > 2)
-        .property(Properties::REPORTS)
+        .property(CommandProperties::ALLOWED_IN_CONSOLE)
         .arity(-2)
         .flags("pubsub loading stale")
         .docs(
@@ -123,12 +123,12 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::pattern("pattern").optional()]),
     Command::new("pubsub|numpat", count_patterns)
-        .property(Properties::REPORTS)
+        .property(CommandProperties::ALLOWED_IN_CONSOLE)
         .arity(2)
         .flags("pubsub loading stale")
         .docs("Counts the distinct patterns that have subscribers", "2.8.0", "O(1)"),
     Command::new("pubsub|numsub", count_subscribers)
-        .property(Properties::REPORTS)
+        .property(CommandProperties::ALLOWED_IN_CONSOLE)
         .arity(-2)
         .server_scoped()
         .flags("pubsub loading stale")
@@ -140,7 +140,7 @@ const SUBCOMMANDS: &[Command] = &[
         .arguments(&[arg::string("channel").optional().multiple()]),
     Command::new("pubsub|shardchannels", shard_channels)
         .may_take_long_if(|args| args.len() > 2)
-        .property(Properties::REPORTS)
+        .property(CommandProperties::ALLOWED_IN_CONSOLE)
         .arity(-2)
         .flags("pubsub loading stale")
         .docs(
@@ -150,14 +150,14 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::pattern("pattern").optional()]),
     Command::new("pubsub|shardnumsub", count_shard_subscribers)
-        .property(Properties::REPORTS)
+        .property(CommandProperties::ALLOWED_IN_CONSOLE)
         .arity(-2)
         .server_scoped()
         .flags("pubsub loading stale")
         .docs("Counts each shard channel's subscribers", "7.0.0", "O(N) for N named channels")
         .arguments(&[arg::string("shardchannel").optional().multiple()]),
     Command::new("pubsub|help", |cx, _, reply| help::reply_with_help(cx.spec, SUBCOMMANDS, reply))
-        .special(SpecialCommand::Help)
+        .special_case(SpecialCommand::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of PUBSUB", "6.2.0", "O(1)"),
@@ -172,10 +172,10 @@ pub(crate) fn subscriber_mode_error(
 ) -> Option<CommandError> {
     let is_monitor = session.is_monitor();
     let is_of_keys = spec.flags.intersects(Flags::READONLY.with(Flags::WRITE));
-    if is_monitor && (is_of_keys || spec.has(Properties::PUBLISHES)) {
+    if is_monitor && (is_of_keys || spec.has_property(CommandProperties::PUBLISHES)) {
         return Some(CommandError::text("ERR Replica can't interact with the keyspace"));
     }
-    let is_allowed = spec.subscribes || spec.has(Properties::RUNS_WHILE_SUBSCRIBED);
+    let is_allowed = spec.subscribes || spec.has_property(CommandProperties::RUNS_WHILE_SUBSCRIBED);
     let may_mix = session.protocol() == Protocol::Three || !session.client().is_subscriber();
     if is_allowed || may_mix {
         return None;
@@ -270,7 +270,7 @@ fn begin(
     }
     for name in args.iter().skip(1) {
         let count = cx.server().notifier.subscribe(cx.session, kind, name);
-        write_confirmation(reply, cx.spec.full_name, Some(name), count);
+        write_subscription_reply(reply, cx.spec.full_name, Some(name), count);
     }
     Ok(())
 }
@@ -289,30 +289,30 @@ fn end(
         _ => args.iter().skip(1).map(Arc::from).collect(),
     };
     if names.is_empty() {
-        write_confirmation(
+        write_subscription_reply(
             reply,
             cx.spec.full_name,
             None,
-            subscriptions.map_or(0, |it| it.confirmation_count(kind)),
+            subscriptions.map_or(0, |it| it.reported_subscription_count(kind)),
         );
     }
     for name in &names {
         let count = cx.server().notifier.unsubscribe(cx.session, kind, name);
-        write_confirmation(reply, cx.spec.full_name, Some(name), count);
+        write_subscription_reply(reply, cx.spec.full_name, Some(name), count);
     }
 }
 
 /// Writes a subscribe or unsubscribe confirmation with the client's current subscription count.
-pub(crate) fn write_confirmation(
+pub(crate) fn write_subscription_reply(
     reply: &mut Reply<'_>,
     word: &str,
     name: Option<&[u8]>,
     count: usize,
 ) {
-    reply.push(3);
+    reply.push_header(3);
     reply.bulk(word.as_bytes());
     reply.bulk_or_null(name);
-    reply.count(count);
+    reply.unsigned_integer(count);
 }
 
 /// `PUBLISH channel message`
@@ -333,7 +333,7 @@ fn publish(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>
         let args = request.args();
         let matching = match_all(server.notifier.registry(), &args[1], check)?;
         let message = build_message(server, sender, args, &matching);
-        reply.count(message.receivers);
+        reply.unsigned_integer(message.receivers);
         server.publish(message);
         Ok(())
     })
@@ -353,7 +353,7 @@ fn build_message(
     // node itself.
     if server.data.is_sharded() && sender != RequestOrigin::Node || server.primary.feed.is_enabled()
     {
-        message.relayed = Some(args.iter().collect::<Request>().packed());
+        message.relayed = Some(args.iter().collect::<Request>().to_resp_bytes());
     }
     message
 }
@@ -365,7 +365,7 @@ fn expect_comparisons(
     cx: &mut ServerContext<'_, '_>,
 ) -> Result<impl Fn() -> CommandResult + use<>, CommandError> {
     if cx.mode == CommandMode::Transaction {
-        cx.data_context().work_budget().expect_long_work()?;
+        cx.data_context().work_budget().declare_slow_operation()?;
     }
     Ok(cx.data_context().work_budget().disconnect_checker())
 }
@@ -395,7 +395,7 @@ fn spublish(
         &PatternSearch::default(),
     );
     if cx.server().primary.feed.is_enabled() {
-        message.relayed = Some(args.iter().collect::<Request>().packed());
+        message.relayed = Some(args.iter().collect::<Request>().to_resp_bytes());
     }
     send(cx, message, reply)
 }
@@ -413,7 +413,7 @@ fn send(
         }
         cx.turn.unit.defer(DeferredEffect::Message(message));
     }
-    reply.count(receivers);
+    reply.unsigned_integer(receivers);
     Ok(())
 }
 
@@ -447,7 +447,7 @@ fn list(
     let pattern = args.get(2).map(Pattern::new_checked).transpose()?;
     let names = cx.server().notifier.registry().names(kind);
     let steps =
-        |it: &Pattern| names.iter().map(|name| it.estimated_steps(name.len())).sum::<usize>();
+        |it: &Pattern| names.iter().map(|name| it.estimated_match_cost(name.len())).sum::<usize>();
     let is_long = pattern.as_ref().is_some_and(|it| steps(it) > STEPS_PER_MILLISECOND);
     let write = move |check: &dyn Fn() -> CommandResult, reply: &mut Reply<'_>| {
         let mut shown = Vec::new();
@@ -472,7 +472,7 @@ fn count_patterns(
     _: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    reply.count(cx.server().notifier.registry().len(SubscriptionKind::Pattern));
+    reply.unsigned_integer(cx.server().notifier.registry().len(SubscriptionKind::Pattern));
     Ok(())
 }
 
@@ -503,9 +503,9 @@ fn count(
     reply: &mut Reply<'_>,
 ) {
     let registry = cx.server().notifier.registry();
-    reply.array(2 * (args.len() - 2));
+    reply.array_header(2 * (args.len() - 2));
     for name in args.iter().skip(2) {
         reply.bulk(name);
-        reply.count(registry.subscriber_count(kind, name));
+        reply.unsigned_integer(registry.subscriber_count(kind, name));
     }
 }

@@ -1,6 +1,6 @@
 //! Checks that the command table makes logs hide all secrets in requests.
 
-use aryavarth_connections::stats::redacted;
+use aryavarth_connections::stats::redacted_argument;
 use aryavarth_resp::OwnedRequest;
 
 use super::registry;
@@ -9,7 +9,7 @@ fn shown(line: &str) -> String {
     let request = OwnedRequest::from_arguments(line.split(' ').map(str::as_bytes));
     let args = request.args();
     let command = registry::resolve(&args).unwrap();
-    let word = |number| match redacted(command, args, number) {
+    let word = |number| match redacted_argument(command, args, number) {
         Some(_) => "***".to_owned(),
         None => String::from_utf8_lossy(&args[number]).into_owned(),
     };

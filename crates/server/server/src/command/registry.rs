@@ -212,7 +212,7 @@ pub fn all() -> std::slice::Iter<'static, RegisteredCommand> {
 ///
 /// # Panics
 /// If there is no such command. Assign the result to a constant, so that this fails the build.
-pub(crate) const fn id_of(full_name: &str) -> CommandId {
+pub(crate) const fn command_id(full_name: &str) -> CommandId {
     let rows = &ROWS;
     let mut number = 0;
     while number < COUNT {
@@ -225,7 +225,7 @@ pub(crate) const fn id_of(full_name: &str) -> CommandId {
     panic!("no command has this name")
 }
 
-/// Returns the command with an ID that [`id_of`] has returned.
+/// Returns the command with an ID that [`command_id`] has returned.
 pub(crate) fn get(id: CommandId) -> &'static RegisteredCommand {
     &ALL[id.index()]
 }
@@ -251,7 +251,7 @@ impl RegisteredCommand {
     }
 
     /// Returns the command's specification and handler.
-    pub(crate) fn entry(&'static self) -> ResolvedCommand {
+    pub(crate) fn to_resolved(&'static self) -> ResolvedCommand {
         (&self.spec, self.handler)
     }
 
@@ -326,11 +326,11 @@ fn with_subcommand<A: Arguments + ?Sized>(
 pub(super) const QUEUED_RESOLVER: Resolver = |args| {
     let name = args.get(0)?;
     with_subcommand(find(name).or_else(|| find_by_original_name(name))?, &args)
-        .map(RegisteredCommand::entry)
+        .map(RegisteredCommand::to_resolved)
 };
 
 /// Resolves the commands that scripts call, using [`resolve`].
-pub(super) const RESOLVER: Resolver = |args| resolve(&args).map(RegisteredCommand::entry);
+pub(super) const RESOLVER: Resolver = |args| resolve(&args).map(RegisteredCommand::to_resolved);
 
 /// Number of leading bytes of a command name that are compared as a single integer.
 const HEAD: usize = 16;
@@ -392,9 +392,9 @@ const fn head_of(name: &[u8]) -> u128 {
 
 #[cfg(test)]
 mod tests {
-    use aryavarth_acl::spec::absent::missing_feature;
+    use aryavarth_acl::spec::absent::missing_feature_for_command;
     use aryavarth_acl::spec::arg::{Argument, ArgumentKind};
-    use aryavarth_acl::spec::{Properties, SpecialCommand};
+    use aryavarth_acl::spec::{CommandProperties, SpecialCommand};
 
     use super::*;
 
@@ -434,10 +434,13 @@ mod tests {
 
     #[test]
     fn no_command_is_absent() {
-        assert!(commands().all(|command| missing_feature(command.name.as_bytes()).is_none()));
+        assert!(
+            commands()
+                .all(|command| missing_feature_for_command(command.name.as_bytes()).is_none())
+        );
         // No implemented command may also be on the list of unsupported commands, because an ACL
         // rule that denies it would then have no effect.
-        assert!(all().all(|it| !aryavarth_acl::spec::absent::names_unsupported_command(
+        assert!(all().all(|it| !aryavarth_acl::spec::absent::refers_to_unsupported_command(
             it.full_name.as_bytes(),
             specs()
         )));
@@ -461,7 +464,7 @@ mod tests {
     #[test]
     fn subcommands_inherit_the_properties_of_their_container() {
         for command in commands() {
-            assert!(command.subcommands().iter().all(|sub| sub.has(command.properties)));
+            assert!(command.subcommands().iter().all(|sub| sub.has_property(command.properties)));
         }
         assert!(find_by_full_name(b"client|setname").unwrap().changes_session());
     }
@@ -470,13 +473,15 @@ mod tests {
     fn properties_agree_with_flags_and_keys() {
         for command in all() {
             let name = command.full_name;
-            if command.has(Properties::REPLICATES_AS_MODULE) {
+            if command.has_property(CommandProperties::REPLICATES_AS_MODULE) {
                 assert!(name.contains('.'), "{name}");
             }
-            if command.has(Properties::AUDITED) {
+            if command.has_property(CommandProperties::AUDITED) {
                 assert!(command.flags.contains(Flags::ADMIN), "{name}");
             }
-            if command.has(Properties::REPORTS) || command.has(Properties::NEEDS_NO_KEY_LOCK) {
+            if command.has_property(CommandProperties::ALLOWED_IN_CONSOLE)
+                || command.has_property(CommandProperties::NEEDS_NO_KEY_LOCK)
+            {
                 assert!(command.key_specs.is_empty() && !command.may_write(), "{name}");
             }
             assert_eq!(command.special == SpecialCommand::Help, command.name == "help", "{name}");
@@ -531,7 +536,7 @@ mod tests {
                 if let ArgumentKind::Key(spec) | ArgumentKind::KeyPattern(spec) = argument.kind {
                     assert!(spec < keys, "{}", argument.name);
                 }
-                visit(argument.kind.parts(), keys);
+                visit(argument.kind.nested_arguments(), keys);
             }
         }
         for command in all() {
@@ -549,7 +554,7 @@ mod tests {
         assert_eq!(condition.kind.name(), "oneof");
         assert_eq!(condition.flags.names().collect::<Vec<_>>(), ["optional"]);
         let tokens = |argument: &Argument| -> Vec<&str> {
-            argument.kind.parts().iter().filter_map(|part| part.token).collect()
+            argument.kind.nested_arguments().iter().filter_map(|part| part.token).collect()
         };
         assert_eq!(tokens(&condition), ["NX", "XX", "IFEQ", "IFNE", "IFDEQ", "IFDNE"]);
         let operation = find(b"bitop").unwrap().docs.arguments[0];

@@ -3,9 +3,9 @@
 
 pub(super) mod functions;
 
-use aryavarth_acl::spec::{Properties, RunsOn, SpecialCommand, arg};
+use aryavarth_acl::spec::{CommandProperties, ExecutingNode, SpecialCommand, arg};
 use aryavarth_commands::help;
-use aryavarth_commands::keywords::is_flush_mode;
+use aryavarth_commands::keywords::is_valid_flush_mode;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_resp::{Args, Reply};
 
@@ -14,7 +14,7 @@ use crate::command::Command;
 use crate::run::ServerContext;
 use crate::run::script::{Program, run};
 use crate::scripting::MAX_COMPILED_ON_WORKER;
-use crate::scripting::cache::CacheReason;
+use crate::scripting::cache::ScriptOrigin;
 use crate::scripting::running::ScriptKind;
 use crate::server::Server;
 
@@ -23,8 +23,8 @@ pub(crate) const FLAGS: &str = "noscript stale skip_monitor no_mandatory_keys";
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("eval", eval)
-        .special(SpecialCommand::Eval)
-        .property(Properties::REPLAYABLE)
+        .special_case(SpecialCommand::Eval)
+        .property(CommandProperties::REPLAYABLE)
         .arity(-3)
         .flags(FLAGS)
         .counted_keys(2, 1, "RW access update")
@@ -35,8 +35,8 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(SCRIPT_ARGUMENTS),
     Command::new("evalsha", eval_sha)
-        .special(SpecialCommand::EvalSha)
-        .property(Properties::REPLAYABLE)
+        .special_case(SpecialCommand::EvalSha)
+        .property(CommandProperties::REPLAYABLE)
         .arity(-3)
         .flags(FLAGS)
         .counted_keys(2, 1, "RW access update")
@@ -47,7 +47,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(SHA_ARGUMENTS),
     Command::new("eval_ro", eval)
-        .special(SpecialCommand::Eval)
+        .special_case(SpecialCommand::Eval)
         .arity(-3)
         .flags("readonly")
         .flags(FLAGS)
@@ -59,7 +59,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(SCRIPT_ARGUMENTS),
     Command::new("evalsha_ro", eval_sha)
-        .special(SpecialCommand::EvalSha)
+        .special_case(SpecialCommand::EvalSha)
         .arity(-3)
         .flags("readonly")
         .flags(FLAGS)
@@ -93,7 +93,7 @@ const SHA_ARGUMENTS: &[arg::Argument] = &[
 
 const SUBCOMMANDS: &[Command] = &[
     Command::new("script|load", load)
-        .property(Properties::REPLAYABLE)
+        .property(CommandProperties::REPLAYABLE)
         .arity(3)
         .flags("noscript stale")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
@@ -115,7 +115,7 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::string("sha1").multiple()]),
     Command::new("script|flush", flush)
-        .property(Properties::REPLAYABLE)
+        .property(CommandProperties::REPLAYABLE)
         .arity(-2)
         .flags("noscript")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
@@ -127,13 +127,13 @@ const SUBCOMMANDS: &[Command] = &[
         .optional()
         .since("6.2.0")]),
     Command::new("script|kill", kill)
-        .runs_on(RunsOn::NodeWithScript)
+        .runs_on(ExecutingNode::NodeWithScript)
         .arity(2)
         .flags("noscript allow_busy")
         .tips(&["request_policy:all_shards", "response_policy:one_succeeded"])
         .docs("Stops a running script that has not written yet", "2.6.0", "O(1)"),
     Command::new("script|help", |cx, _, reply| help::reply_with_help(cx.spec, SUBCOMMANDS, reply))
-        .special(SpecialCommand::Help)
+        .special_case(SpecialCommand::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of SCRIPT", "5.0.0", "O(1)"),
@@ -161,7 +161,7 @@ pub(crate) fn validate_key_count(keys: i64, args: Args<'_>) -> Result<usize, Com
 fn eval(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let keys = count_keys(args)?;
     let server = cx.server();
-    let script = server.scripting.add(&server.config, &args[1], CacheReason::Evaluated)?;
+    let script = server.scripting.add(&server.config, &args[1], ScriptOrigin::Evaluated)?;
     run(cx, Program::Script(script), (args, keys), RESOLVER, reply)
 }
 
@@ -183,7 +183,7 @@ fn eval_sha(
 /// `SCRIPT LOAD script`
 fn load(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let add = |server: &Server, body: &[u8], reply: &mut Reply<'_>| {
-        let script = server.scripting.add(&server.config, body, CacheReason::Loaded)?;
+        let script = server.scripting.add(&server.config, body, ScriptOrigin::Loaded)?;
         reply.bulk(script.sha().as_bytes());
         Ok(())
     };
@@ -196,7 +196,7 @@ fn load(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
 
 /// `SCRIPT EXISTS sha1 [sha1 …]`
 fn exists(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.array(args.len() - 2);
+    reply.array_header(args.len() - 2);
     for sha in args.iter().skip(2) {
         reply.integer(i64::from(cx.server().scripting.find(sha).is_some()));
     }
@@ -205,7 +205,7 @@ fn exists(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>)
 
 /// `SCRIPT FLUSH [ASYNC|SYNC]`
 fn flush(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    if !is_flush_mode(args.starting_at(2)) {
+    if !is_valid_flush_mode(args.starting_at(2)) {
         return Err(CommandError::text("ERR SCRIPT FLUSH only support SYNC|ASYNC option"));
     }
     cx.server().scripting.flush();

@@ -2,7 +2,7 @@
 //! [`crate::run::transaction`] executes the queued commands atomically and writes them to disk as
 //! one batch.
 
-use aryavarth_acl::spec::{Properties, SpecialCommand, arg};
+use aryavarth_acl::spec::{CommandProperties, SpecialCommand, arg};
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_resp::{Args, Reply};
 
@@ -13,15 +13,15 @@ use crate::run::transaction::{self, unwatch_all};
 
 pub(super) const COMMANDS: &[Command] = &[
     Command::new("multi", multi)
-        .special(SpecialCommand::Multi)
-        .property(Properties::REPLAYABLE)
+        .special_case(SpecialCommand::Multi)
+        .property(CommandProperties::REPLAYABLE)
         .arity(1)
         .flags("fast noscript loading stale allow_busy")
         .runs_in_multi()
         .docs("Begins to queue commands for a transaction", "1.2.0", "O(1)"),
     Command::new("exec", exec)
-        .special(SpecialCommand::Exec)
-        .property(Properties::REPLAYABLE)
+        .special_case(SpecialCommand::Exec)
+        .property(CommandProperties::REPLAYABLE)
         .arity(1)
         .flags("noscript loading stale skip_slowlog")
         .runs_in_multi()
@@ -40,10 +40,10 @@ pub(super) const COMMANDS: &[Command] = &[
             "O(N) for N queued commands and watched keys",
         ),
     Command::new("watch", watch)
-        .special(SpecialCommand::Watch)
+        .special_case(SpecialCommand::Watch)
         .arity(-2)
         .flags("fast noscript loading stale allow_busy")
-        .keys_in(1, -1, 1, "RO")
+        .keys_in_range(1, -1, 1, "RO")
         .runs_in_multi()
         .docs(
             "Lets the next EXEC run only if these keys stay unchanged",

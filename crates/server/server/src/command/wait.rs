@@ -21,10 +21,10 @@ use aryavarth_node::ClusterHandle;
 use aryavarth_resp::{Args, Reply};
 
 use crate::command::Command;
-use crate::psync::primary::feed::PendingWait;
+use crate::psync::primary::feed::PendingWaitCommand;
 use crate::psync::primary::upkeep;
 use crate::run::ServerContext;
-use crate::run::earlier_writes::{CountedCopies, PriorWritesBarrier, ShardLogPositions};
+use crate::run::earlier_writes::{AckCountMode, PriorWritesBarrier, ShardLogPositions};
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("wait", wait)
@@ -63,8 +63,9 @@ fn wait(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
         return wait_for_replicas(cx, replicas, longest, reply);
     };
     if cx.mode == CommandMode::Transaction {
-        reply.count(
-            ShardLogPositions::capture(cluster).caught_up_followers(cluster) + current_replicas(cx),
+        reply.unsigned_integer(
+            ShardLogPositions::capture(cluster).caught_up_follower_count(cluster)
+                + current_replicas(cx),
         );
         return Ok(());
     }
@@ -72,7 +73,7 @@ fn wait(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     let protocol = cx.session.protocol();
     answer_later(cx, cluster, longest, async move {
         let mut bytes = Vec::new();
-        let reached = awaited.wait_for_replicas(CountedCopies::Anywhere).await;
+        let reached = awaited.wait_for_replicas(AckCountMode::Anywhere).await;
         Reply::new(&mut bytes, protocol).integer(reached);
         bytes
     });
@@ -86,23 +87,23 @@ fn wait_for_replicas(
     longest: Option<Duration>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    if cx.server().replica.refuses_writes() {
+    if cx.server().replica.is_read_only() {
         return Err(CommandError::text("ERR WAIT cannot be used with replica instances"));
     }
     let feed = &cx.server().primary.feed;
     if cx.mode == CommandMode::Transaction || replicas <= 0 && !feed.is_enabled() {
-        reply.count(current_replicas(cx));
+        reply.unsigned_integer(current_replicas(cx));
         return Ok(());
     }
-    upkeep::start(cx.server()).map_err(CommandError::from_reason)?;
+    upkeep::start_maintenance_thread(cx.server()).map_err(CommandError::from_reason)?;
     cx.after = Some(DeferredWork::Task);
     cx.session.client().begin_replica_wait(longest);
-    feed.add_wait(PendingWait {
+    feed.register_wait_command(PendingWaitCommand {
         client: Arc::clone(cx.session.client()),
         written: cx.data_context().propose_open_batches(),
         offset: None,
         wanted: usize::try_from(replicas).unwrap_or(0),
-        until: longest.map(|longest| clock::monotonic() + longest),
+        until: longest.map(|longest| clock::monotonic_now() + longest),
     });
     Ok(())
 }
@@ -112,7 +113,7 @@ fn wait_for_replicas(
 fn current_replicas(cx: &mut ServerContext<'_, '_>) -> usize {
     let feed = &cx.server().primary.feed;
     if feed.is_enabled() && cx.data_context().all_writes_committed() {
-        feed.count_acknowledged(feed.last_change_offset())
+        feed.count_acked_replicas(feed.last_change_offset())
     } else {
         0
     }
@@ -138,7 +139,7 @@ fn wait_aof(
     if let Some(cluster) = &cx.server().cluster {
         return wait_for_disks(cx, cluster, (replicas, longest), reply);
     }
-    if local == 1 && cx.server().transience.is_active() {
+    if local == 1 && cx.server().transience.is_transient() {
         return Err(CommandError::text(
             "ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled.",
         ));
@@ -169,7 +170,7 @@ fn wait_for_disks(
         answer(
             reply,
             false,
-            ShardLogPositions::capture(cluster).caught_up_followers(cluster) as i64,
+            ShardLogPositions::capture(cluster).caught_up_follower_count(cluster) as i64,
         );
         return Ok(());
     }
@@ -178,7 +179,7 @@ fn wait_for_disks(
     answer_later(cx, cluster, longest, async move {
         let synced = awaited.sync().await;
         let mut bytes = Vec::new();
-        let reached = awaited.wait_for_replicas(CountedCopies::Synced).await;
+        let reached = awaited.wait_for_replicas(AckCountMode::Synced).await;
         answer(&mut Reply::new(&mut bytes, protocol), synced, reached);
         bytes
     });
@@ -203,11 +204,11 @@ fn answer_later(
 fn is_synced(cx: &mut ServerContext<'_, '_>) -> bool {
     let is_quiet = cx.data_context().all_writes_committed();
     let server = cx.server();
-    is_quiet && server.log.sync_queue.is_synced() && !server.transience.is_active()
+    is_quiet && server.log.sync_queue.is_synced() && !server.transience.is_transient()
 }
 
 fn answer(reply: &mut Reply<'_>, synced: bool, replicas: i64) {
-    reply.array(2);
+    reply.array_header(2);
     reply.integer(i64::from(synced));
     reply.integer(replicas);
 }

@@ -17,7 +17,7 @@ use aryavarth_keyspace::scope::KeyScope;
 use aryavarth_resp::{Command, cmd};
 use aryavarth_settings::MAX_CLUSTERED_VALUE;
 use aryavarth_topology::Database;
-use aryavarth_write_path::{BatchNote, EncodedCommands, QueueId, QueueState};
+use aryavarth_write_path::{BatchAnnotation, EncodedCommands, QueueId, QueueState};
 
 use crate::psync::primary::state::Primary;
 use crate::server::Server;
@@ -68,7 +68,7 @@ fn swap_keys(
         }
     }
     check_size(&batch)?;
-    batch.set_claim(aryavarth::SpaceClaim::Update);
+    batch.set_space_claim(aryavarth::SpaceClaim::Update);
     let mut state = data.lock_queue(QueueId::FIRST);
     // Another leader may have written since the scan began.
     if led_in(&mut state) != Some(term) {
@@ -77,10 +77,10 @@ fn swap_keys(
     if batch.is_empty() {
         return Ok(());
     }
-    primary.feed.replicate_as(std::slice::from_ref(description), || {
+    primary.feed.run_and_replicate_commands(std::slice::from_ref(description), || {
         let notes =
             if data.change_stream().is_some() { notes(description, &batch) } else { Vec::new() };
-        let proposed = state.propose_with_notes(batch, notes);
+        let proposed = state.propose_with_annotations(batch, notes);
         drop(state);
         Ok(data.await_commit(proposed)?)
     })
@@ -97,7 +97,7 @@ fn swap_keyspaces(
     [one, other]: [Database; 2],
     description: &Command,
 ) -> CommandResult {
-    primary.feed.replicate_as(std::slice::from_ref(description), || {
+    primary.feed.run_and_replicate_commands(std::slice::from_ref(description), || {
         let Some(stream) = data.change_stream() else {
             if data.may_have_change_stream() {
                 // Delete the record of the change stream's latest position, so that consumers see a
@@ -108,7 +108,7 @@ fn swap_keyspaces(
             }
             return Ok(data.swap_databases(one, other)?);
         };
-        let [before, after] = stream.bracketing_batches(QueueId::FIRST.shard())?;
+        let [before, after] = stream.unbatched_change_markers(QueueId::FIRST.shard())?;
         data.commit_locked(before, Vec::new())?;
         data.swap_databases(one, other)?;
         let notes = notes(description, &after);
@@ -122,11 +122,11 @@ fn swap_keyspaces(
 
 /// Builds the batch annotations that let the single command `description` represent all writes in
 /// `batch`.
-fn notes(description: &Command, batch: &WriteBatch) -> Vec<BatchNote> {
+fn notes(description: &Command, batch: &WriteBatch) -> Vec<BatchAnnotation> {
     let keyspace = KeyspaceNumber::DEFAULT;
     let commands = EncodedCommands::from_command(description);
-    let covered = (0..batch.len()).map(|operation| BatchNote::Covered { operation });
-    [BatchNote::Described { keyspace, commands, operations: 0 }]
+    let covered = (0..batch.len()).map(|operation| BatchAnnotation::Covered { operation });
+    [BatchAnnotation::Described { keyspace, commands, operations: 0 }]
         .into_iter()
         .chain(covered)
         .collect()

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use aryavarth_acl::spec::flags::Flags;
-use aryavarth_acl::spec::{CommandSpec, Properties, SpecialCommand};
+use aryavarth_acl::spec::{CommandProperties, CommandSpec, SpecialCommand};
 use aryavarth_base::clock;
 use aryavarth_connections::net::OutputBuffer;
 use aryavarth_connections::session::Session;
@@ -11,12 +11,12 @@ use aryavarth_keyspace::error::{
     CommandError, CommandResult, IN_TRANSACTION, LOADING, MASTER_DOWN, NO_REPLICAS,
 };
 use aryavarth_keyspace::eviction::limit::WriteAdmission;
-use aryavarth_keyspace::handles::copies::LONG_WRITE;
+use aryavarth_keyspace::handles::copies::LARGE_WRITE_BYTES;
 use aryavarth_lua::Script;
 use aryavarth_resp::{Args, Reply};
 
 use super::evaluate::HaltReason;
-use super::wait::Wait;
+use super::wait::WaitCondition;
 use crate::command::{RegisteredCommand, pubsub};
 use crate::run::RequestExecutor;
 
@@ -42,13 +42,13 @@ impl RequestExecutor<'_> {
     ) -> Result<(), HaltReason> {
         let server = self.server;
         if let Some(until) = self.paused_until(session, spec) {
-            return Err(Wait::Pause(until).into());
+            return Err(WaitCondition::Pause(until).into());
         }
         self.authorize(session, spec, args)?;
         if matches!(spec.special, SpecialCommand::Auth | SpecialCommand::Hello)
-            && let Some(until) = self.delay_login(session, spec, args)
+            && let Some(until) = self.throttle_login(session, spec, args)
         {
-            return Err(Wait::Until(until).into());
+            return Err(WaitCondition::Until(until).into());
         }
         if server.rejects_stale_reads(session.request_origin())
             && !spec.flags.intersects(Flags::STALE.with(Flags::WRITE))
@@ -58,7 +58,7 @@ impl RequestExecutor<'_> {
         // Reads are served during a dataset replacement, but commands that could save or copy the
         // incomplete databases are not.
         if server.loading.is_active()
-            && (server.loading.refuses_clients() || spec.flags.contains(Flags::ADMIN))
+            && (server.loading.is_rejecting_clients() || spec.flags.contains(Flags::ADMIN))
             && !runs_while_loading(spec)
             && !session.request_origin().is_trusted()
         {
@@ -66,15 +66,15 @@ impl RequestExecutor<'_> {
         }
         // This must precede the write check, which would otherwise keep rejecting writes until this
         // node learns that a restore has finished.
-        self.choose_view(session, spec)?;
+        self.select_key_view(session, spec)?;
         if spec.flags.contains(Flags::WRITE) {
             server.check_writable(session.request_origin())?;
-            if server.lacks_replicas() && !session.request_origin().is_trusted() {
+            if server.has_too_few_replicas() && !session.request_origin().is_trusted() {
                 return Err(NO_REPLICAS.into());
             }
         }
         if spec.flags.contains(Flags::PUBSUB) && server.notifier.is_congested() {
-            return Err(Wait::Messages.into());
+            return Err(WaitCondition::Messages.into());
         }
         if session.receives_push_messages()
             && let Some(error) = pubsub::subscriber_mode_error(session, spec)
@@ -101,7 +101,7 @@ impl RequestExecutor<'_> {
         // A replication stream has no memory limit, and its primary would disconnect a replica that
         // lags.
         if spec.may_write()
-            && args.total_bytes() > LONG_WRITE
+            && args.total_bytes() > LARGE_WRITE_BYTES
             && !session.request_origin().is_trusted()
         {
             self.wait_for_room(args.total_bytes())?;
@@ -115,11 +115,13 @@ impl RequestExecutor<'_> {
         let may_store =
             is_refusable || any_command(session, (spec, args), |(it, _)| it.runs_writing_script());
         if !may_store {
-            let is_refused = adds_records(spec) && data.index_overflows();
+            let is_refused = adds_records(spec) && data.is_index_over_hard_limit();
             return if is_refused { Err(data.oom_error().into()) } else { Ok(()) };
         }
         match data.write_admission_at(self.read_at) {
-            WriteAdmission::Waiting => Err(Wait::Eviction { arrived: self.read_at }.into()),
+            WriteAdmission::Waiting => {
+                Err(WaitCondition::Eviction { arrived: self.read_at }.into())
+            }
             WriteAdmission::Refused if is_refusable => Err(data.oom_error().into()),
             WriteAdmission::Refused | WriteAdmission::Allowed => Ok(()),
         }
@@ -131,12 +133,12 @@ impl RequestExecutor<'_> {
     #[cold]
     fn is_refusable(&self, (spec, args): (&CommandSpec, Args<'_>)) -> bool {
         let flags = match spec.special {
-            SpecialCommand::Eval => Script::flags_of(&args[1]),
+            SpecialCommand::Eval => Script::parse_shebang_flags(&args[1]),
             SpecialCommand::EvalSha => {
                 self.server.scripting.find(&args[1]).and_then(|it| it.flags())
             }
             SpecialCommand::Fcall => {
-                let catalog = self.server.catalog.last_known();
+                let catalog = self.server.catalog.cached_catalog();
                 let found = catalog.libraries.find(&args[1]);
                 found.map(|(library, number)| library.functions[number].flags)
             }
@@ -165,9 +167,9 @@ impl RequestExecutor<'_> {
             }
             None => stores(spec),
         };
-        let now = clock::monotonic();
+        let now = clock::monotonic_now();
         if is_slowed && now < self.read_at + MAX_COMPACTION_WAIT {
-            return Err(Wait::Until(now + COMPACTION_RETRY_DELAY).into());
+            return Err(WaitCondition::Until(now + COMPACTION_RETRY_DELAY).into());
         }
         Ok(())
     }
@@ -177,10 +179,10 @@ impl RequestExecutor<'_> {
     #[cold]
     fn wait_for_room(&self, bytes: usize) -> Result<(), HaltReason> {
         let data = &self.server.data;
-        let now = clock::monotonic();
+        let now = clock::monotonic_now();
         let may_wait = now < self.read_at + MAX_ROOM_WAIT && !data.exceeds_limit();
         if may_wait && data.request_memory_for_write(bytes) {
-            return Err(Wait::Until(now + ROOM_RETRY_DELAY).into());
+            return Err(WaitCondition::Until(now + ROOM_RETRY_DELAY).into());
         }
         Ok(())
     }
@@ -209,7 +211,7 @@ impl RequestExecutor<'_> {
         session.enqueue(spec, args);
         if session.wants_reply() {
             let start = output.end_offset();
-            Reply::new(output.buffer(), session.protocol()).simple("QUEUED");
+            Reply::new(output.buffer(), session.protocol()).simple_string("QUEUED");
             output.finish_reply(start, None);
         }
         Ok(())
@@ -221,7 +223,8 @@ impl RequestExecutor<'_> {
 #[cold]
 fn runs_while_loading(spec: &RegisteredCommand) -> bool {
     let is_about_keys = spec.is_about_all_keys || spec.may_write();
-    spec.flags.contains(Flags::LOADING) || spec.has(Properties::MANAGES_CLUSTER) && !is_about_keys
+    spec.flags.contains(Flags::LOADING)
+        || spec.has_property(CommandProperties::MANAGES_CLUSTER) && !is_about_keys
 }
 
 /// Returns whether `is_wanted` holds for the request or, for `EXEC`, for any queued command. Always
@@ -243,5 +246,5 @@ fn any_command(
 /// allows above `maxmemory`.
 #[cold]
 fn adds_records(spec: &RegisteredCommand) -> bool {
-    spec.flags.contains(Flags::DENYOOM) || spec.has(Properties::ADDS_RECORDS)
+    spec.flags.contains(Flags::DENYOOM) || spec.has_property(CommandProperties::ADDS_RECORDS)
 }

@@ -4,7 +4,7 @@
 use aryavarth_acl::spec::SpecialCommand;
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_connections::session::Session;
-use aryavarth_connections::session::waiting::{NeededLeadership, ShardLeadershipTerm};
+use aryavarth_connections::session::waiting::{RequiredLeadership, ShardLeadershipTerm};
 use aryavarth_keyspace::error::LEADERSHIP_LOST;
 use aryavarth_keyspace::handles::context::DeferredWork;
 use aryavarth_node::ClusterHandle;
@@ -12,8 +12,8 @@ use aryavarth_settings::Reads;
 use aryavarth_write_path::{BatchId, QueueId};
 
 use super::lock::ExecutionPlan;
-use super::route::{Route, RoutedRequest, retry_soon};
-use super::wait::Wait;
+use super::route::{Route, RoutedRequest, retry_after_delay};
+use super::wait::WaitCondition;
 use crate::jobs::Job;
 use crate::server::Server;
 
@@ -21,7 +21,7 @@ use crate::server::Server;
 pub(crate) enum LeadershipCheck {
     Yes,
     /// Retry the command after a wait.
-    Later(Wait),
+    Later(WaitCondition),
     No,
 }
 
@@ -29,7 +29,7 @@ impl RoutedRequest<'_, '_> {
     /// Decides whether the reply to an executed command may be sent once the batch `depends` has
     /// committed.
     #[inline]
-    pub(super) fn confirm_run(
+    pub(super) fn check_leadership_after_run(
         &mut self,
         place: ExecutionPlan,
         depends: Option<BatchId>,
@@ -51,8 +51,8 @@ impl RoutedRequest<'_, '_> {
     }
 
     /// Decides whether the reply to a command that wrote nothing may be sent.
-    fn confirm(&mut self, needed: NeededLeadership) -> LeadershipCheck {
-        let NeededLeadership::Of(leading @ ShardLeadershipTerm { shard, .. }) = needed else {
+    fn confirm(&mut self, needed: RequiredLeadership) -> LeadershipCheck {
+        let RequiredLeadership::Of(leading @ ShardLeadershipTerm { shard, .. }) = needed else {
             return LeadershipCheck::Yes;
         };
         // `EXEC` and `WATCH` modify the session, so they cannot be retried.
@@ -63,11 +63,11 @@ impl RoutedRequest<'_, '_> {
         // A read-only command has already confirmed the leadership with a quorum before running.
         let asks = self.spec.needs_lock()
             && !self.spec.flags.contains(Flags::READONLY)
-            && self.server.config.hot_settings().read_confirmation() == Reads::ReadIndex;
-        if !asks || once || self.session.wait_state_mut().take_confirmation(shard) {
+            && self.server.config.hot_settings().read_confirmation_mode() == Reads::ReadIndex;
+        if !asks || once || self.session.wait_state_mut().take_leader_confirmation(shard) {
             return LeadershipCheck::Yes;
         }
-        match self.confirm_with_quorum(shard) {
+        match self.confirm_leadership(shard) {
             Route::Later(wait) => LeadershipCheck::Later(wait),
             _ => LeadershipCheck::No,
         }
@@ -77,13 +77,13 @@ impl RoutedRequest<'_, '_> {
     /// may be stale, because another leader may have written since.
     fn confirm_uncommitted(
         &mut self,
-        needed: NeededLeadership,
+        needed: RequiredLeadership,
         queue_id: QueueId,
     ) -> LeadershipCheck {
         match needed {
-            NeededLeadership::Of(leading)
+            RequiredLeadership::Of(leading)
                 if !self.spec.needs_lock()
-                    && (self.turn.access.queue(queue_id).term() != leading.term
+                    && (self.turn.access.lock_queue(queue_id).term() != leading.term
                         || !leads(self.server.cluster.as_deref(), leading)) =>
             {
                 self.turn.access.release_queue();
@@ -99,8 +99,8 @@ impl RoutedRequest<'_, '_> {
 ///
 /// Jobs that write do not need this wrapper. They check the leadership before proposing, and a
 /// committed write stays valid after a failover.
-pub(crate) fn with_leadership_check(needed: NeededLeadership, job: Job) -> Job {
-    let NeededLeadership::Of(leading) = needed else { return job };
+pub(crate) fn with_leadership_check(needed: RequiredLeadership, job: Job) -> Job {
+    let RequiredLeadership::Of(leading) = needed else { return job };
     Box::new(move |server, reply| {
         job(server, reply)?;
         if leads(server.cluster.as_deref(), leading) { Ok(()) } else { Err(LEADERSHIP_LOST) }
@@ -113,23 +113,26 @@ fn leads(cluster: Option<&ClusterHandle>, leading: ShardLeadershipTerm) -> bool 
     cluster.is_some_and(|cluster| {
         let lease = cluster.shards.get(leading.shard).lease();
         lease.is_some_and(|lease| lease.term == leading.term)
-            && cluster.shards.slots().splits() == leading.splits
+            && cluster.shards.slots().split_count() == leading.splits
     })
 }
 
 /// Returns whether a blocked command can no longer wait on this node, because its shard has since
 /// had another leader or has been split.
-pub(crate) fn has_lost_shard(cluster: Option<&ClusterHandle>, needed: NeededLeadership) -> bool {
-    let (NeededLeadership::Of(leading), Some(cluster)) = (needed, cluster) else {
+pub(crate) fn has_lost_shard_leadership(
+    cluster: Option<&ClusterHandle>,
+    needed: RequiredLeadership,
+) -> bool {
+    let (RequiredLeadership::Of(leading), Some(cluster)) = (needed, cluster) else {
         return false;
     };
     cluster.shards.get(leading.shard).has_lost_leadership(leading.term)
-        || cluster.shards.slots().splits() != leading.splits
+        || cluster.shards.slots().split_count() != leading.splits
 }
 
-/// Schedules a prompt retry, through `retry_soon`, of a command that ran without changing anything.
+/// Schedules a prompt retry, through `retry_after_delay`, of a command that ran without changing anything.
 fn again(server: &Server, session: &mut Session) -> LeadershipCheck {
-    match retry_soon(server, session) {
+    match retry_after_delay(server, session) {
         Route::Later(wait) => LeadershipCheck::Later(wait),
         _ => LeadershipCheck::No,
     }

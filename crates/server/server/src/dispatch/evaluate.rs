@@ -10,7 +10,7 @@
 //! 2. [**Route**](super::route) decides whether this node serves the request. If not, the client
 //!    receives `MOVED` or the request is forwarded. The serving node then completes admission by
 //!    enforcing `maxmemory`. Inside `MULTI`, it only queues the command.
-//! 3. [**Lock**](super::lock) makes the keys available. Keys that are not in memory are fetched by
+//! 3. [**Lock**](super::acquire_locks) makes the keys available. Keys that are not in memory are fetched by
 //!    another thread. A write locks its shard's queue, and waits if the queue is full or a job has
 //!    locked its keys. The queue stays locked for the following requests of the same turn.
 //! 4. [**Run**](super::execute) executes the command, transaction or script as one
@@ -25,7 +25,7 @@
 //!    of its round, and sends the reply and any published messages once the batch is durable. Jobs
 //!    also start in this stage, and then lock, run and commit on their own thread.
 //!
-//! Any of the first four stages can reject the request or make it [wait](Wait), in both cases
+//! Any of the first four stages can reject the request or make it [wait](WaitCondition), in both cases
 //! without side effects. After a wait, the request starts again from the first stage, so it never
 //! relies on a stale decision.
 //!
@@ -36,7 +36,7 @@ use aryavarth_connections::session::Session;
 use aryavarth_keyspace::error::CommandError;
 use aryavarth_resp::Args;
 
-use super::wait::Wait;
+use super::wait::WaitCondition;
 use crate::command::RegisteredCommand;
 use crate::command::lookup::resolve;
 use crate::run::RequestExecutor;
@@ -48,16 +48,16 @@ impl RequestExecutor<'_> {
         session: &mut Session,
         output: &mut OutputBuffer,
         args: Args<'_>,
-    ) -> ConnectionFlow {
+    ) -> ConnectionAction {
         let Some(name) = args.get(0) else { return self.handle_empty_request(session) };
         let request = session.begin_request(&mut self.read_at);
         let flow = match resolve(name, args, session.request_origin()) {
-            Err(error) => self.reject_unknown(session, output, name, &error),
+            Err(error) => self.reject_unknown_command(session, output, name, &error),
             Ok(spec) => match self.pass_stages(session, output, spec, args) {
                 Ok(flow) | Err(HaltReason::Flow(flow)) => flow,
                 Err(HaltReason::Refused(error)) => {
                     self.reject(session, output, Some(spec), &error);
-                    ConnectionFlow::Next
+                    ConnectionAction::Next
                 }
             },
         };
@@ -65,8 +65,8 @@ impl RequestExecutor<'_> {
         match flow {
             // The request will be retried, so restore the session's state to make it count only
             // once.
-            ConnectionFlow::Retry(_) => session.repeat_request(request, self.read_at),
-            ConnectionFlow::Next | ConnectionFlow::Blocked(_) => session.end_request(),
+            ConnectionAction::Retry(_) => session.prepare_retry(request, self.read_at),
+            ConnectionAction::Next | ConnectionAction::Blocked(_) => session.end_request(),
         }
         flow
     }
@@ -80,16 +80,16 @@ impl RequestExecutor<'_> {
         output: &mut OutputBuffer,
         spec: &'static RegisteredCommand,
         args: Args<'_>,
-    ) -> Result<ConnectionFlow, HaltReason> {
+    ) -> Result<ConnectionAction, HaltReason> {
         self.admit(session, spec, args)?;
         let leadership = self.route(session, output, spec, args)?;
         // Check memory after routing, because only the limits of the serving node matter.
         self.check_memory_limits(session, spec, args)?;
         if session.is_in_transaction() && !spec.runs_in_multi {
             self.queue_in_transaction(session, output, spec, args)?;
-            return Ok(ConnectionFlow::Next);
+            return Ok(ConnectionAction::Next);
         }
-        let place = self.lock(session, output, spec, args, leadership)?;
+        let place = self.acquire_locks(session, output, spec, args, leadership)?;
         let ran = self.run(session, output, spec, args, place)?;
         Ok(self.reply(session, output, spec, args, ran))
     }
@@ -97,26 +97,26 @@ impl RequestExecutor<'_> {
 
 /// How a connection continues after a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ConnectionFlow {
+pub enum ConnectionAction {
     /// Continue immediately with the next request.
     Next,
     /// Retry the same request after the wait.
-    Retry(Wait),
+    Retry(WaitCondition),
     /// Continue with the next request after the wait.
-    Blocked(Wait),
+    Blocked(WaitCondition),
 }
 
 /// Why a request does not reach the next stage.
 pub(super) enum HaltReason {
     /// The request must wait, or the stage has already answered or forwarded it.
-    Flow(ConnectionFlow),
+    Flow(ConnectionAction),
     /// The request was rejected. The error is boxed to keep each stage's result small.
     Refused(Box<CommandError>),
 }
 
-impl From<Wait> for HaltReason {
-    fn from(wait: Wait) -> HaltReason {
-        HaltReason::Flow(ConnectionFlow::Retry(wait))
+impl From<WaitCondition> for HaltReason {
+    fn from(wait: WaitCondition) -> HaltReason {
+        HaltReason::Flow(ConnectionAction::Retry(wait))
     }
 }
 

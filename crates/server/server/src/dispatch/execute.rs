@@ -5,7 +5,7 @@ use aryavarth_acl::spec::SpecialCommand;
 use aryavarth_base::clock;
 use aryavarth_connections::net::OutputBuffer;
 use aryavarth_connections::session::Session;
-use aryavarth_connections::session::waiting::NeededLeadership;
+use aryavarth_connections::session::waiting::RequiredLeadership;
 use aryavarth_connections::stats::{CommandOutcome, TimedRequestKind};
 use aryavarth_keyspace::error::{CommandError, LEADERSHIP_LOST, RestartReason};
 use aryavarth_keyspace::handles::access::ReadSource;
@@ -17,7 +17,7 @@ use super::confirm::LeadershipCheck;
 use super::evaluate::HaltReason;
 use super::lock::ExecutionPlan;
 use super::route::RoutedRequest;
-use super::wait::Wait;
+use super::wait::WaitCondition;
 use crate::command::RegisteredCommand;
 use crate::jobs::{Job, JobClass};
 use crate::run::{Handler, RequestExecutor, ServerContext, corruption, timing, transaction};
@@ -51,7 +51,7 @@ impl RequestExecutor<'_> {
         place: ExecutionPlan,
     ) -> Result<ExecutedRequest, HaltReason> {
         if self.has_outdated_view(session, spec) {
-            return Err(Wait::Until(clock::monotonic()).into());
+            return Err(WaitCondition::Until(clock::monotonic_now()).into());
         }
         let data = self.access.data();
         let start = output.end_offset();
@@ -66,9 +66,10 @@ impl RequestExecutor<'_> {
         };
         self.begin_run(session, spec, place);
         let how = (CommandMode::Single, place.visibility);
-        let mut context = ServerContext::new(self, session, spec.entry(), place.queue_id, how);
+        let mut context =
+            ServerContext::new(self, session, spec.to_resolved(), place.queue_id, how);
         let most = start.saturating_add(data.max_reply_len(sender));
-        let mut reply = data.reply(output.buffer(), protocol, sender).with_max_length(most);
+        let mut reply = data.new_reply(output.buffer(), protocol, sender).with_max_length(most);
         let mut result = context.run(args, &mut reply);
         let is_cut = reply.is_truncated();
         data.client_memory().release_reply_charge(&reply);
@@ -94,14 +95,14 @@ impl RequestExecutor<'_> {
             && self.has_outdated_view(session, spec)
         {
             self.discard_run(session, output, start);
-            return Err(Wait::Until(clock::monotonic()).into());
+            return Err(WaitCondition::Until(clock::monotonic_now()).into());
         }
         if is_cut && result.is_ok() {
             output.truncate(start);
             result = session.handle_oversized_reply();
         }
-        if place.needed != NeededLeadership::None {
-            match RoutedRequest::new(self, session, spec, args).confirm_run(
+        if place.needed != RequiredLeadership::None {
+            match RoutedRequest::new(self, session, spec, args).check_leadership_after_run(
                 place,
                 depends,
                 after.as_ref(),
@@ -122,7 +123,7 @@ impl RequestExecutor<'_> {
             let may_have_written = place.is_writer && depends.is_some() && !spec.is_script();
             if !may_have_written && self.awaits_repair(session, spec, &error) {
                 self.discard_run(session, output, start);
-                return Err(Wait::Job.into());
+                return Err(WaitCondition::Job.into());
             }
             output.truncate(start);
             self.server.record_error(sender, &error);
@@ -133,28 +134,28 @@ impl RequestExecutor<'_> {
 
     #[inline(always)]
     fn begin_run(&mut self, session: &Session, spec: &RegisteredCommand, place: ExecutionPlan) {
-        if let NeededLeadership::Of(leading) = place.needed {
-            self.access.read_from(ReadSource::Leader(leading.term));
+        if let RequiredLeadership::Of(leading) = place.needed {
+            self.access.set_read_source(ReadSource::Leader(leading.term));
         }
         self.serve_waiters();
         // Read the current time and resolve the database only after locking the queue, because
         // other writes or a `SWAPDB` may have run while this command waited for the lock.
-        self.access.begin_run(session.database(), session.wait_state().event_tally());
+        self.access.begin_execution(session.database(), session.wait_state().saved_stats());
         session.client().record_command(spec.id);
         if place.is_attempt {
-            self.access.begin_attempt();
+            self.access.begin_non_blocking_attempt();
         }
     }
 
     #[inline(always)]
     fn end_run(&mut self, session: &mut Session, place: ExecutionPlan) {
         if place.is_attempt {
-            if !self.access.attempt().had_cache_miss() {
+            if !self.access.non_blocking_attempt().had_cache_miss() {
                 self.cold_reads.record_hit();
             }
-            self.access.end_attempt();
+            self.access.end_non_blocking_attempt();
         }
-        if self.access.take_found_collection() {
+        if self.access.take_large_collection_flag() {
             session.set_large_collection_hint();
         }
     }
@@ -169,7 +170,7 @@ impl RequestExecutor<'_> {
         error: &CommandError,
     ) -> bool {
         if let Some(cluster) = &self.server.cluster
-            && (spec.is_script() || matches!(spec.entry().1, Handler::Data(_)))
+            && (spec.is_script() || matches!(spec.to_resolved().1, Handler::Data(_)))
             && let Some(repair) = corruption::repair(
                 self.server,
                 error,
@@ -188,12 +189,12 @@ impl RequestExecutor<'_> {
     fn discard_run(&mut self, session: &mut Session, output: &mut OutputBuffer, start: usize) {
         output.truncate(start);
         self.unit.discard();
-        session.wait_state_mut().record_rolled_back_run(self.access.tally());
+        session.wait_state_mut().save_stats_for_retry(self.access.event_deduplicator());
     }
 
     #[cold]
     fn write_error(&self, output: &mut OutputBuffer, protocol: Protocol, error: &CommandError) {
-        if error.may_retry() {
+        if error.is_retryable() {
             output.mark_retryable();
         }
         let text = error.to_string();
@@ -204,17 +205,17 @@ impl RequestExecutor<'_> {
 
 /// Prepares the session for retrying a request, and returns what the retry must wait for.
 #[cold]
-fn prepare_retry(needs: RestartReason, session: &mut Session) -> Wait {
+fn prepare_retry(needs: RestartReason, session: &mut Session) -> WaitCondition {
     match needs {
-        RestartReason::Records => return Wait::Disk,
+        RestartReason::Records => return WaitCondition::Disk,
         // Once its non-blocking attempts are used up, the request moves from the worker to another
         // thread if possible.
         RestartReason::BlockingReads | RestartReason::OtherThread => {
             session.wait_state_mut().allow_blocking_reads()
         }
-        RestartReason::RecordsLock => session.wait_state_mut().require_records_lock(),
+        RestartReason::RecordsLock => session.wait_state_mut().require_replica_lock(),
         RestartReason::NextTurn => {}
-        RestartReason::Catalog => return Wait::Catalog,
+        RestartReason::Catalog => return WaitCondition::Catalog,
     }
-    Wait::Until(clock::monotonic())
+    WaitCondition::Until(clock::monotonic_now())
 }

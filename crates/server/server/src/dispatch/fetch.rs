@@ -37,8 +37,9 @@ pub(super) fn has_uncached_keys(
     spec: &'static RegisteredCommand,
     args: Args<'_>,
 ) -> bool {
-    let is_found_by_attempt =
-        !spec.needs_lock() && is_repeatable_command(spec) && spec.keys(&args).nth(1).is_none();
+    let is_found_by_attempt = !spec.needs_lock()
+        && is_repeatable_command(spec)
+        && spec.key_indexes(&args).nth(1).is_none();
     if is_found_by_attempt || session.wait_state().has_reached_fetch_limit() {
         return false;
     }
@@ -50,13 +51,13 @@ pub(super) fn has_uncached_keys(
             .queued_commands()
             .for_each(|(spec, args)| request_keys(access.reader(), spec, args, &mut left));
     }
-    CacheMisses::any_recorded()
+    CacheMisses::has_recorded_misses()
 }
 
 fn request_keys(reader: &Reader<'_>, spec: &CommandSpec, args: Args<'_>, left: &mut usize) {
     for key in spec.key_names(&args).take(*left) {
-        if !spec.overwrites || reader.would_set_wait_for_disk(key) {
-            reader.request_if_cold(key);
+        if !spec.overwrites || reader.write_requires_disk_read(key) {
+            reader.queue_fetch_if_uncached(key);
         }
         *left -= 1;
     }
@@ -65,12 +66,9 @@ fn request_keys(reader: &Reader<'_>, spec: &CommandSpec, args: Args<'_>, left: &
 /// Returns whether a request can be rolled back after a cache miss and has not yet reached its
 /// limit of fetches.
 #[cold]
-pub(super) fn may_try_without_blocking(
-    session: &Session,
-    spec: &'static RegisteredCommand,
-) -> bool {
+pub(super) fn can_run_nonblocking(session: &Session, spec: &'static RegisteredCommand) -> bool {
     let is_repeatable = match spec.special {
-        SpecialCommand::Exec => session.transaction().is_some_and(transaction::is_repeatable),
+        SpecialCommand::Exec => session.transaction().is_some_and(transaction::is_retryable),
         _ => spec.is_script() || is_repeatable_command(spec),
     };
     is_repeatable && !session.wait_state().has_reached_fetch_limit()
@@ -79,7 +77,7 @@ pub(super) fn may_try_without_blocking(
 /// Returns whether a command is safe to retry because it has no side effects other than its reply
 /// and its writes.
 fn is_repeatable_command(spec: &'static RegisteredCommand) -> bool {
-    matches!(spec.entry().1, Handler::Data(_))
+    matches!(spec.to_resolved().1, Handler::Data(_))
 }
 
 /// Records the cache misses of the next requests in a pipeline, so that their records are read by

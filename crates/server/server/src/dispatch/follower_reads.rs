@@ -3,21 +3,21 @@
 
 use aryavarth_acl::spec::SpecialCommand;
 use aryavarth_acl::spec::flags::Flags;
-use aryavarth_connections::session::waiting::NeededLeadership;
-use aryavarth_keyspace::ReadFrom;
-use aryavarth_node::ServingAuthority;
+use aryavarth_connections::session::waiting::RequiredLeadership;
+use aryavarth_keyspace::ReadPreference;
+use aryavarth_node::ServingStatus;
 use aryavarth_topology::{ShardId, Slot};
 
-use super::route::{RETRY_DELAY, Route, RoutedRequest, retry_soon};
-use super::wait::Wait;
+use super::route::{RETRY_DELAY, Route, RoutedRequest, retry_after_delay};
+use super::wait::WaitCondition;
 
 impl RoutedRequest<'_, '_> {
     /// Returns whether a follower may answer this request.
     pub(super) fn may_read_from_follower(&self) -> bool {
-        self.session.read_preference() != ReadFrom::Leader
+        self.session.read_preference() != ReadPreference::Leader
             // A `SCAN` cursor is valid only on the node that issued it, and the next call may reach
             // a different node.
-            && (self.session.read_preference() != ReadFrom::Local || self.spec.special != SpecialCommand::Scan)
+            && (self.session.read_preference() != ReadPreference::Local || self.spec.special != SpecialCommand::Scan)
             && !self.session.is_in_transaction()
             // The local replica may be missing a write that was committed before the `WATCH`.
             && !self.session.watched_keys().is_remote()
@@ -25,17 +25,17 @@ impl RoutedRequest<'_, '_> {
             && self.spec.flags.contains(Flags::READONLY)
             // When replicating from Redis, only the leader knows whether the replication link is
             // up.
-            && (!self.server.replica.refuses_writes() || self.server.config.hot_settings().serves_stale_data())
+            && (!self.server.replica.is_read_only() || self.server.config.hot_settings().serves_stale_data())
     }
 
     /// Routes the read to the local replica, first waiting for the replica to catch up if it is too
     /// stale.
     pub(super) fn route_to_local_replica(&mut self, (shard, slot): (ShardId, Slot)) -> Route {
         let Some(cluster) = &self.server.cluster else {
-            return Route::Here(NeededLeadership::None);
+            return Route::Here(RequiredLeadership::None);
         };
         let most = match self.session.read_preference() {
-            ReadFrom::Replicas { max_staleness: Some(most) } => most,
+            ReadPreference::Replicas { max_staleness: Some(most) } => most,
             _ => self.server.config.snapshot().replica_max_staleness.0,
         };
         let local = cluster.shards.get(shard);
@@ -46,30 +46,30 @@ impl RoutedRequest<'_, '_> {
         let age = local.staleness();
         let is_fresh = age.is_some_and(|age| age <= most.min(view_age));
         if is_fresh
-            || self.session.wait_state_mut().take_confirmation(shard)
+            || self.session.wait_state_mut().take_leader_confirmation(shard)
                 && age.is_none_or(|age| age <= view_age)
         {
-            return Route::Here(NeededLeadership::None);
+            return Route::Here(RequiredLeadership::None);
         }
-        let waited = retry_soon(self.server, self.session);
+        let waited = retry_after_delay(self.server, self.session);
         let is_hopeless = local.is_receiving_snapshot() || matches!(waited, Route::Refused(_));
-        if let (true, ServingAuthority::Elsewhere(node)) = (is_hopeless, local.authority()) {
+        if let (true, ServingStatus::Elsewhere(node)) = (is_hopeless, local.serving_status()) {
             return self.redirect_or_forward((shard, slot), node);
         }
         if let Route::Refused(error) = waited {
             return Route::Refused(error);
         }
         let catching_up = cluster.catch_up(shard);
-        let confirmation = self.session.wait_state_mut().request_confirmation(shard);
+        let confirmation = self.session.wait_state_mut().request_leader_confirmation(shard);
         let work = async move {
             match catching_up.await {
-                true => confirmation.grant(),
+                true => confirmation.mark_confirmed(),
                 // The replica failed to catch up, so back off before the next attempt.
                 false => tokio::time::sleep(RETRY_DELAY).await,
             }
         };
         self.server.jobs.retry_after_task(&cluster.runtime, self.turn.worker(), self.session, work);
-        Route::Later(Wait::Job)
+        Route::Later(WaitCondition::Job)
     }
 
     /// Prevents the replica from applying log entries until the command has read all its records,
@@ -77,15 +77,15 @@ impl RoutedRequest<'_, '_> {
     /// a snapshot, the leader answers instead.
     pub(super) fn lock_replica(&mut self, (shard, slot): (ShardId, Slot)) -> Route {
         let Some(cluster) = &self.server.cluster else {
-            return Route::Here(NeededLeadership::None);
+            return Route::Here(RequiredLeadership::None);
         };
         let local = cluster.shards.get(shard);
-        self.turn.access.hold_records_lock(local.lock_records());
-        if self.turn.access.holds_records_lock() {
-            return Route::Here(NeededLeadership::None);
+        self.turn.access.set_apply_lock(local.lock_records());
+        if self.turn.access.holds_apply_lock() {
+            return Route::Here(RequiredLeadership::None);
         }
-        match (retry_soon(self.server, self.session), local.authority()) {
-            (Route::Refused(_), ServingAuthority::Elsewhere(node)) => {
+        match (retry_after_delay(self.server, self.session), local.serving_status()) {
+            (Route::Refused(_), ServingStatus::Elsewhere(node)) => {
                 self.redirect_or_forward((shard, slot), node)
             }
             (route, _) => route,

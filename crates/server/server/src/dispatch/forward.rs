@@ -15,17 +15,17 @@ use aryavarth_acl::spec::SpecialCommand;
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_connections::stats::TimedRequestKind;
 use aryavarth_resp::{Args, Command as Words, OwnedRequest};
-use aryavarth_topology::{ShardId, Slot, Slots};
+use aryavarth_topology::{ShardId, Slot, SlotOwners};
 use aryavarth_write_path::QueueId;
 
-use super::evaluate::ConnectionFlow;
+use super::evaluate::ConnectionAction;
 use super::route::RoutedRequest;
-use super::wait::Wait;
+use super::wait::WaitCondition;
 use crate::command::RegisteredCommand;
 use crate::proxy::keyspace::{KeyspaceCommand, KeyspaceRequest};
 use crate::proxy::scatter::{ReplyAggregation, ShardKeyGroup, scatter_gather};
-use crate::proxy::watch::{EarlierWatch, forward_watch, forward_watched_transaction};
-use crate::proxy::{ForwardedRequests, RetryRisk, forward, forward_blocking};
+use crate::proxy::watch::{ExistingWatchState, forward_watch, forward_watched_transaction};
+use crate::proxy::{ForwardedRequests, RetrySafety, forward, forward_blocking};
 use crate::run::timing::classify_request;
 use crate::scripting::Scripting;
 
@@ -49,11 +49,11 @@ fn joining(spec: &RegisteredCommand) -> Option<ReplyAggregation> {
 pub(crate) fn split_by_shard(
     spec: &'static RegisteredCommand,
     args: Args<'_>,
-    slots: &Slots,
+    slots: &SlotOwners,
 ) -> Option<Vec<ShardKeyGroup>> {
     joining(spec)?;
     let mut parts: Vec<ShardKeyGroup> = Vec::new();
-    for (place, key) in spec.keys(&args).enumerate() {
+    for (place, key) in spec.key_indexes(&args).enumerate() {
         let shard = slots.owner_of(Slot::for_key(&args[key]));
         match parts.iter_mut().find(|part| part.shard == shard) {
             Some(part) => part.places.push(place),
@@ -66,14 +66,14 @@ pub(crate) fn split_by_shard(
 impl RoutedRequest<'_, '_> {
     /// Forwards a command to the leader of a shard. The client gets the reply once the leader has
     /// answered.
-    pub(crate) fn forward(&mut self, shard: ShardId) -> ConnectionFlow {
+    pub(crate) fn forward(&mut self, shard: ShardId) -> ConnectionAction {
         let kind = classify_request(self.session, self.spec);
         let mut forwarded = self.on_behalf_of_client(&portable(&self.server.scripting, self.args));
         if self.spec.special == SpecialCommand::Exec {
             let queue = self.session.end_transaction().unwrap_or_default();
             let queued = queue
                 .commands()
-                .map(|(_, queued)| portable(&self.server.scripting, queued).packed());
+                .map(|(_, queued)| portable(&self.server.scripting, queued).to_resp_bytes());
             forwarded = forwarded.with_queued_commands(queued);
         }
         if self.spec.special == SpecialCommand::HimportSet
@@ -81,32 +81,32 @@ impl RoutedRequest<'_, '_> {
         {
             // Send the fieldset along with the command, because only this node knows the fieldsets
             // that the client has prepared.
-            forwarded = forwarded.preceded_by([fieldset
+            forwarded = forwarded.prepend_requests([fieldset
                 .prepare_request()
                 .iter()
                 .collect::<Words>()
-                .packed()]);
+                .to_resp_bytes()]);
         }
         if self.spec.waits_for_keys() {
             return self.forward_waiting(shard, forwarded);
         }
-        let awaited = self.turn.awaited_request(self.session, kind);
+        let awaited = self.turn.current_request_timing(self.session, kind);
         self.session.begin_forwarding(awaited);
         let server = Arc::clone(self.server);
         match self.spec.special {
             SpecialCommand::Watch => {
-                let earlier = match self.session.watched_keys().take_ticket() {
-                    Some(ticket) => EarlierWatch::Parked(ticket),
-                    None if self.session.watched_keys().is_empty() => EarlierWatch::Nothing,
-                    None => EarlierWatch::Lost,
+                let earlier = match self.session.watched_keys().take_remote_watch() {
+                    Some(ticket) => ExistingWatchState::Parked(ticket),
+                    None if self.session.watched_keys().is_empty() => ExistingWatchState::Nothing,
+                    None => ExistingWatchState::Lost,
                 };
                 let remote = self
                     .session
-                    .watch_remotely(self.args.starting_at(1), QueueId::from_shard(shard));
+                    .register_remote_watch(self.args.starting_at(1), QueueId::from_shard(shard));
                 self.reply_later(forward_watch(server, shard, forwarded, (earlier, remote)))
             }
             SpecialCommand::Exec if !self.session.watched_keys().is_empty() => {
-                let ticket = self.session.watched_keys().take_ticket();
+                let ticket = self.session.watched_keys().take_remote_watch();
                 self.turn.unwatch(self.session);
                 self.reply_later(forward_watched_transaction(server, shard, forwarded, ticket))
             }
@@ -121,15 +121,15 @@ impl RoutedRequest<'_, '_> {
 
     /// Forwards a blocking command, which may wait until one of its keys is written or its client
     /// disconnects.
-    fn forward_waiting(&self, shard: ShardId, forwarded: ForwardedRequests) -> ConnectionFlow {
+    fn forward_waiting(&self, shard: ShardId, forwarded: ForwardedRequests) -> ConnectionAction {
         self.reply_unless_disconnected(forward_blocking(Arc::clone(self.server), shard, forwarded));
-        ConnectionFlow::Blocked(Wait::Leader)
+        ConnectionAction::Blocked(WaitCondition::Leader)
     }
 
     fn reply_unless_disconnected(
         &self,
         answer: impl Future<Output = Vec<u8>> + Send + 'static,
-    ) -> ConnectionFlow {
+    ) -> ConnectionAction {
         let client = Arc::clone(self.session.client());
         self.reply_later(async move {
             tokio::select! {
@@ -139,12 +139,13 @@ impl RoutedRequest<'_, '_> {
         })
     }
 
-    fn ask_all_shards(&mut self, command: KeyspaceCommand) -> ConnectionFlow {
+    fn ask_all_shards(&mut self, command: KeyspaceCommand) -> ConnectionAction {
         let forwarded = self.on_behalf_of_client(&self.args.iter().collect());
         let words = OwnedRequest::from_args(self.args);
         let answer = KeyspaceRequest::run(Arc::clone(self.server), command, words, forwarded);
-        let awaited =
-            self.turn.awaited_request(self.session, classify_request(self.session, self.spec));
+        let awaited = self
+            .turn
+            .current_request_timing(self.session, classify_request(self.session, self.spec));
         self.session.begin_forwarding(awaited);
         match command {
             // A flush must run to completion on all shards even if the client disconnects.
@@ -154,12 +155,12 @@ impl RoutedRequest<'_, '_> {
     }
 
     /// Sends each part of a command to the leader of its shard, and combines the replies.
-    pub(crate) fn scatter(&mut self, fanout: Fanout) -> ConnectionFlow {
+    pub(crate) fn scatter(&mut self, fanout: Fanout) -> ConnectionAction {
         let parts = match fanout {
             Fanout::Keys(parts) => parts,
             Fanout::AllShards(command) => return self.ask_all_shards(command),
         };
-        let keys: Vec<usize> = self.spec.keys(&self.args).collect();
+        let keys: Vec<usize> = self.spec.key_indexes(&self.args).collect();
         let request = |part: ShardKeyGroup| {
             let own = part.places.iter().filter_map(|place| self.args.get(keys[*place]));
             (self.on_behalf_of_client(&self.args.iter().take(1).chain(own).collect()), part)
@@ -168,8 +169,9 @@ impl RoutedRequest<'_, '_> {
         let protocol = self.session.protocol();
         let server = Arc::clone(self.server);
         let joining = joining(self.spec).unwrap_or(ReplyAggregation::Sum);
-        let awaited =
-            self.turn.awaited_request(self.session, classify_request(self.session, self.spec));
+        let awaited = self
+            .turn
+            .current_request_timing(self.session, classify_request(self.session, self.spec));
         self.session.begin_forwarding(awaited);
         self.reply_later(scatter_gather(server, forwarded, joining, protocol))
     }
@@ -178,9 +180,9 @@ impl RoutedRequest<'_, '_> {
     /// selected database.
     fn on_behalf_of_client(&self, request: &Words) -> ForwardedRequests {
         let harm = if self.spec.flags.contains(Flags::READONLY) {
-            RetryRisk::None
+            RetrySafety::None
         } else {
-            RetryRisk::Twice
+            RetrySafety::Twice
         };
         let user = self.session.user();
         let session = &*self.session;
@@ -189,11 +191,14 @@ impl RoutedRequest<'_, '_> {
             session.protocol(),
             session.database(),
             harm,
-            request.packed(),
+            request.to_resp_bytes(),
         )
     }
 
-    fn reply_later(&self, reply: impl Future<Output = Vec<u8>> + Send + 'static) -> ConnectionFlow {
+    fn reply_later(
+        &self,
+        reply: impl Future<Output = Vec<u8>> + Send + 'static,
+    ) -> ConnectionAction {
         if let Some(cluster) = &self.server.cluster {
             self.server.jobs.reply_from_task(
                 &cluster.runtime,
@@ -202,7 +207,7 @@ impl RoutedRequest<'_, '_> {
                 reply,
             );
         }
-        ConnectionFlow::Blocked(Wait::Job)
+        ConnectionAction::Blocked(WaitCondition::Job)
     }
 }
 

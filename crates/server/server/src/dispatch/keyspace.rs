@@ -45,7 +45,7 @@ impl RoutedRequest<'_, '_> {
         match cursor.and_then(is_cluster_cursor) {
             Some(true) => {}
             Some(false) => return None,
-            None if !flags.expects_all_shards(&self.server.data) => return None,
+            None if !flags.expects_single_server_view(&self.server.data) => return None,
             None if flags.may_be_cluster_aware() && !is_repeatable => {
                 return Some(Route::Refused(AMBIGUOUS));
             }

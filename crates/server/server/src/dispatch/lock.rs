@@ -8,7 +8,7 @@ use aryavarth_acl::spec::flags::{Categories, Flags};
 use aryavarth_base::clock;
 use aryavarth_connections::net::OutputBuffer;
 use aryavarth_connections::session::Session;
-use aryavarth_connections::session::waiting::{NeededLeadership, ShardLeadershipTerm};
+use aryavarth_connections::session::waiting::{RequiredLeadership, ShardLeadershipTerm};
 use aryavarth_keyspace::RequestOrigin;
 use aryavarth_keyspace::error::CommandError;
 use aryavarth_keyspace::handles::context::Visibility;
@@ -17,8 +17,8 @@ use aryavarth_write_path::{QueueId, QueueIds};
 
 use super::evaluate::HaltReason;
 use super::fetch;
-use super::locked_keys::is_locked_out;
-use super::wait::Wait;
+use super::locked_keys::must_wait_for_key_lock;
+use super::wait::WaitCondition;
 use crate::command::RegisteredCommand;
 use crate::run::{RequestExecutor, transaction};
 use crate::scripting::running::{ScriptKind, busy_error};
@@ -32,7 +32,7 @@ const PAUSED_QUEUE_DELAY: Duration = Duration::from_millis(50);
 /// it can see.
 #[derive(Clone, Copy)]
 pub(super) struct ExecutionPlan {
-    pub needed: NeededLeadership,
+    pub needed: RequiredLeadership,
     pub queue_id: QueueId,
     /// Whether the request has locked its queue in order to write.
     pub is_writer: bool,
@@ -43,17 +43,17 @@ pub(super) struct ExecutionPlan {
 
 impl RequestExecutor<'_> {
     #[inline(always)]
-    pub(super) fn lock(
+    pub(super) fn acquire_locks(
         &mut self,
         session: &Session,
         output: &OutputBuffer,
         spec: &'static RegisteredCommand,
         args: Args<'_>,
-        needed: NeededLeadership,
+        needed: RequiredLeadership,
     ) -> Result<ExecutionPlan, HaltReason> {
         let is_cold = self.expects_disk_reads();
         if is_cold && fetch::has_uncached_keys(&mut self.access, session, spec, args) {
-            return Err(Wait::Disk.into());
+            return Err(WaitCondition::Disk.into());
         }
         let queue_id = self.queue_of(needed, session, spec, args);
         let is_writer = spec.needs_lock();
@@ -63,14 +63,14 @@ impl RequestExecutor<'_> {
             || output.is_awaiting_commit()
             || session.request_origin() != RequestOrigin::Client;
         if (sees_uncommitted || may_read_collection(spec))
-            && self.server.data.has_long_proposal(queue_id)
+            && self.server.data.is_queue_held_by_background_job(queue_id)
         {
             self.avoid_long_proposal(queue_id)?;
         }
         if is_writer {
             self.lock_for_write(queue_id, session, spec, args)?;
         }
-        let is_attempt = is_cold && fetch::may_try_without_blocking(session, spec);
+        let is_attempt = is_cold && fetch::can_run_nonblocking(session, spec);
         let visibility =
             if sees_uncommitted { Visibility::Uncommitted } else { Visibility::Committed };
         Ok(ExecutionPlan { needed, queue_id, is_writer, is_attempt, visibility })
@@ -83,8 +83,8 @@ impl RequestExecutor<'_> {
         // Read the change counter before checking again, so that the end of the proposal cannot be
         // missed.
         let changes = self.server.data.lock_change_count();
-        match self.server.data.has_long_proposal(queue_id) {
-            true => Err(Wait::Lock { changes }.into()),
+        match self.server.data.is_queue_held_by_background_job(queue_id) {
+            true => Err(WaitCondition::Lock { changes }.into()),
             false => Ok(()),
         }
     }
@@ -112,14 +112,14 @@ impl RequestExecutor<'_> {
                 self.read_at,
             )
         {
-            return Err(Wait::Until(until).into());
+            return Err(WaitCondition::Until(until).into());
         }
         if server.notifier.is_congested() {
-            return Err(Wait::Messages.into());
+            return Err(WaitCondition::Messages.into());
         }
         let queue_ids = match spec.writes_all_keys() {
             true => server.data.queue_ids(),
-            false => QueueIds::only(queue_id),
+            false => QueueIds::single(queue_id),
         };
         for queue_id in queue_ids {
             self.lock_queue(queue_id, session, spec, args)?;
@@ -127,7 +127,7 @@ impl RequestExecutor<'_> {
         // Check again for a client pause, which may have begun while this request waited for the
         // queue lock.
         if let Some(until) = self.paused_until(session, spec) {
-            return Err(Wait::Pause(until).into());
+            return Err(WaitCondition::Pause(until).into());
         }
         // Reject the write if the server has become a replica since the request was admitted. A
         // replica may keep its dataset, so the data must continue to match its replication offset.
@@ -148,27 +148,27 @@ impl RequestExecutor<'_> {
         args: Args<'_>,
     ) -> Result<(), HaltReason> {
         let data = self.access.data();
-        let state = self.access.queue(queue_id);
+        let state = self.access.lock_queue(queue_id);
         let locks = state.locks();
-        if locks.any_held() && is_locked_out(locks, session, spec, args) {
-            if !locks.are_busy() || session.request_origin().is_trusted() {
-                return Err(Wait::Lock { changes: data.lock_change_count() }.into());
+        if locks.has_held_locks() && must_wait_for_key_lock(locks, session, spec, args) {
+            if !locks.is_held_by_busy_script() || session.request_origin().is_trusted() {
+                return Err(WaitCondition::Lock { changes: data.lock_change_count() }.into());
             }
             self.access.release_queue();
-            let running = self.server.scripting.running.oldest();
+            let running = self.server.scripting.running.longest_running();
             return Err(
                 busy_error(running.map_or(ScriptKind::Script, |running| running.kind)).into()
             );
         }
-        if state.is_full(|| data.memory_for_writes() / data.queue_ids().count()) {
+        if state.is_full(|| data.max_queued_write_bytes() / data.queue_ids().count()) {
             return Err(match state.is_quiescent() {
-                true => Wait::Until(clock::monotonic() + PAUSED_QUEUE_DELAY).into(),
-                false => Wait::full_queue(data, queue_id).into(),
+                true => WaitCondition::Until(clock::monotonic_now() + PAUSED_QUEUE_DELAY).into(),
+                false => WaitCondition::for_queue_capacity(data, queue_id).into(),
             });
         }
         if spec.flags.contains(Flags::WRITE) {
             let refusal = if spec.flags.contains(Flags::DENYOOM) {
-                state.growth_error()
+                state.write_admission_error()
             } else {
                 state.fence_error()
             };
@@ -176,8 +176,8 @@ impl RequestExecutor<'_> {
                 return Err(CommandError::from(error).into());
             }
         }
-        if state.waiters().are_interrupted() && self.must_yield_to_waiters(session, spec, args) {
-            return Err(Wait::Lock { changes: data.lock_change_count() }.into());
+        if state.waiters().is_serving_paused() && self.must_yield_to_waiters(session, spec, args) {
+            return Err(WaitCondition::Lock { changes: data.lock_change_count() }.into());
         }
         Ok(())
     }
@@ -187,24 +187,24 @@ impl RequestExecutor<'_> {
     #[inline]
     fn queue_of(
         &self,
-        needed: NeededLeadership,
+        needed: RequiredLeadership,
         session: &Session,
         spec: &'static RegisteredCommand,
         args: Args<'_>,
     ) -> QueueId {
-        if let NeededLeadership::Of(ShardLeadershipTerm { shard, .. }) = needed {
+        if let RequiredLeadership::Of(ShardLeadershipTerm { shard, .. }) = needed {
             return QueueId::from_shard(shard);
         }
         let data = &*self.server.data;
         if spec.special == SpecialCommand::Exec {
             return self.queue_of_transaction(session);
         }
-        let queue_id = data.queue_for_lazy_key(|| args.get(spec.keys(&args).next()?));
+        let queue_id = data.queue_for_optional_key(|| args.get(spec.key_indexes(&args).next()?));
         debug_assert!(
             // This check is skipped in a cluster, where a concurrent shard split can change which
             // queue owns a key.
             self.server.cluster.is_some()
-                || spec.keys(&args).all(|key| data.queue_of(&args[key]) == queue_id),
+                || spec.key_indexes(&args).all(|key| data.queue_for_key(&args[key]) == queue_id),
             "all keys of a command are in one queue"
         );
         queue_id
@@ -216,11 +216,11 @@ impl RequestExecutor<'_> {
         let data = &*self.server.data;
         let watched = || session.watched_keys().iter().next().map(|(_, key, _)| key);
         let queue_id =
-            data.queue_for_lazy_key(|| session.queued_keys().first().copied().or_else(watched));
+            data.queue_for_optional_key(|| session.queued_keys().first().copied().or_else(watched));
         debug_assert!(
             // A transaction that will be rejected may have keys in several queues.
             session.transaction().is_none_or(|transaction| transaction.has_errors())
-                || session.queued_keys().iter().all(|key| data.queue_of(key) == queue_id),
+                || session.queued_keys().iter().all(|key| data.queue_for_key(key) == queue_id),
             "all keys of a transaction are in one queue"
         );
         queue_id

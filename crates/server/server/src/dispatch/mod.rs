@@ -35,6 +35,6 @@ mod route;
 mod wait;
 mod waiters;
 
-pub(crate) use confirm::has_lost_shard;
-pub use evaluate::ConnectionFlow;
-pub use wait::Wait;
+pub(crate) use confirm::has_lost_shard_leadership;
+pub use evaluate::ConnectionAction;
+pub use wait::WaitCondition;

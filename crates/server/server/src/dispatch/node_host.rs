@@ -59,7 +59,10 @@ impl Host for ServerHost {
     }
 
     fn expiring_certificates(&self) -> Vec<ExpiringCertificate> {
-        self.0.upgrade().map(|server| server.tls.expiries().expiring()).unwrap_or_default()
+        self.0
+            .upgrade()
+            .map(|server| server.tls.certificate_expiries().expiring_certificates())
+            .unwrap_or_default()
     }
 
     fn policy(&self) -> ClusterPolicy {
@@ -71,7 +74,7 @@ impl Host for ServerHost {
 
     fn restricts_clients(&self) -> bool {
         let login = self.0.upgrade().map(|server| server.acl.default_login());
-        !login.is_some_and(|it| it.needs_no_authentication() && it.cached_user().is_unrestricted())
+        !login.is_some_and(|it| it.is_auth_optional() && it.cached_user().is_unrestricted())
     }
 
     fn adopt(&self, topology: &Topology) {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use aryavarth_acl::LogContext;
 use aryavarth_acl::spec::flags::Flags;
-use aryavarth_acl::spec::{CommandSpec, Properties, SpecialCommand};
+use aryavarth_acl::spec::{CommandProperties, CommandSpec, SpecialCommand};
 use aryavarth_connections::net::OutputBuffer;
 use aryavarth_connections::session::Session;
 use aryavarth_keyspace::RequestOrigin;
@@ -14,8 +14,8 @@ use aryavarth_resp::{Args, Reply};
 use aryavarth_settings::Switch;
 use aryavarth_types::integer;
 
-use super::evaluate::ConnectionFlow;
-use crate::command::connection::credentials;
+use super::evaluate::ConnectionAction;
+use crate::command::connection::parse_credentials;
 use crate::command::{RegisteredCommand, registry};
 use crate::run::{RequestExecutor, denial, transaction};
 
@@ -28,7 +28,7 @@ impl RequestExecutor<'_> {
         session: &Session,
         spec: &RegisteredCommand,
     ) -> Option<Duration> {
-        let until = self.server.clients.pause().paused_until(|| session.may_write(spec))?;
+        let until = self.server.clients.pause_state().paused_until(|| session.may_write(spec))?;
         let is_exempt = session.request_origin().is_trusted()
             || matches!(spec.special, SpecialCommand::ClientUnpause | SpecialCommand::ClientPause);
         (!is_exempt).then_some(until)
@@ -56,9 +56,10 @@ impl RequestExecutor<'_> {
         args: Args<'_>,
     ) -> CommandResult {
         let is_step = || {
-            session.request_origin() == RequestOrigin::Node && spec.has(Properties::SENT_BY_NODES)
+            session.request_origin() == RequestOrigin::Node
+                && spec.has_property(CommandProperties::SENT_BY_NODES)
                 || spec.special == SpecialCommand::Info
-                    && session.client().flags().limited_scope().is_some()
+                    && session.client().flags().restricted_scope().is_some()
         };
         if matches!(session.request_origin(), RequestOrigin::ForwardingNode | RequestOrigin::Node)
             && !is_step()
@@ -83,11 +84,13 @@ impl RequestExecutor<'_> {
             session.close();
             return Err(CommandError::text("NOPERM The user was deleted; log in again"));
         }
-        session.user().permits(spec, &args, session.next_database()).map_err(|denial| {
-            let is_queued = session.is_in_transaction();
-            let context = if is_queued { LogContext::Multi } else { LogContext::TopLevel };
-            denial::record(&self.server.acl, session, (spec, args), denial, context)
-        })?;
+        session.user().check_permissions(spec, &args, session.effective_database()).map_err(
+            |denial| {
+                let is_queued = session.is_in_transaction();
+                let context = if is_queued { LogContext::Multi } else { LogContext::TopLevel };
+                denial::log_acl_denial(&self.server.acl, session, (spec, args), denial, context)
+            },
+        )?;
         if session.is_in_transaction() && spec.special == SpecialCommand::Select {
             let number = args.get(1).and_then(integer::parse_i64);
             if let Some(database) = number.and_then(|it| self.server.data.databases().find(it)) {
@@ -100,20 +103,20 @@ impl RequestExecutor<'_> {
     /// Throttles a login after failed attempts from the same address. Returns the time at which it
     /// may proceed, or `None` if the request is not a login or may run now. Inside a transaction,
     /// the delay applies before the login is queued.
-    pub(super) fn delay_login(
+    pub(super) fn throttle_login(
         &self,
         session: &mut Session,
         spec: &'static RegisteredCommand,
         args: Args<'_>,
     ) -> Option<Duration> {
-        let (user, password) = credentials(spec, args)?;
-        session.delay_login(&self.server.acl, user, password, self.began)
+        let (user, password) = parse_credentials(spec, args)?;
+        session.throttle_login(&self.server.acl, user, password, self.began)
     }
 
     /// Checks that all queued commands are permitted and forwardable before a transaction is
     /// forwarded.
     pub(super) fn authorize_queued_commands(&self, session: &mut Session) -> CommandResult {
-        session.check_queued(|session, spec, args| {
+        session.check_queued_commands(|session, spec, args| {
             check_forwardable(spec)?;
             self.authorize(session, spec, args)
         })
@@ -121,22 +124,22 @@ impl RequestExecutor<'_> {
 
     /// Handles an empty request, which gets no reply. When the server replays a replication stream,
     /// an empty request marks the start of each command or transaction.
-    pub(super) fn handle_empty_request(&self, session: &Session) -> ConnectionFlow {
+    pub(super) fn handle_empty_request(&self, session: &Session) -> ConnectionAction {
         if session.request_origin() == RequestOrigin::Server {
             self.server.replica.ledger.begin_next_command();
         }
-        ConnectionFlow::Next
+        ConnectionAction::Next
     }
 
     /// Replies with an error to an unknown or invalid request. A client that sends HTTP is
     /// disconnected without a reply, so that a web page cannot smuggle commands in a request body.
-    pub(super) fn reject_unknown(
+    pub(super) fn reject_unknown_command(
         &mut self,
         session: &mut Session,
         output: &mut OutputBuffer,
         name: &[u8],
         error: &CommandError,
-    ) -> ConnectionFlow {
+    ) -> ConnectionAction {
         if [&b"post"[..], b"host:"].iter().any(|word| name.eq_ignore_ascii_case(word)) {
             let client = session.client().id().0;
             tracing::warn!(
@@ -144,7 +147,7 @@ impl RequestExecutor<'_> {
                 "connection closed: received an HTTP request, possibly an attack by a web page"
             );
             session.close();
-            return ConnectionFlow::Next;
+            return ConnectionAction::Next;
         }
         let spec = match error {
             CommandError::WrongArguments(name) => registry::find_by_full_name(name.as_bytes()),
@@ -162,12 +165,12 @@ impl RequestExecutor<'_> {
         if let Some(transaction) = unharmed {
             session.resume_transaction(transaction);
         }
-        ConnectionFlow::Next
+        ConnectionAction::Next
     }
 
     /// Rejects a request that another node must serve, with the redirection or error that Redis
     /// Cluster clients expect. Rejecting `EXEC` discards the transaction.
-    pub(super) fn reject_misrouted(
+    pub(super) fn reject_misrouted_request(
         &mut self,
         session: &mut Session,
         output: &mut OutputBuffer,
@@ -178,7 +181,7 @@ impl RequestExecutor<'_> {
             return self.reject(session, output, Some(spec), error);
         }
         transaction::abort(session, self);
-        self.stats.command(spec.id).record_rejection();
+        self.stats.command_stats(spec.id).record_rejection();
         self.reject(session, output, None, error);
     }
 
@@ -194,7 +197,7 @@ impl RequestExecutor<'_> {
         let aborted = match spec {
             Some(spec) if spec.special == SpecialCommand::Exec => {
                 transaction::abort(session, self);
-                Some(transaction::aborted(&error.to_string()))
+                Some(transaction::exec_abort_error(&error.to_string()))
             }
             _ => None,
         };
@@ -207,11 +210,11 @@ impl RequestExecutor<'_> {
         }
         session.fail_transaction();
         if let Some(spec) = spec {
-            self.stats.command(spec.id).record_rejection();
+            self.stats.command_stats(spec.id).record_rejection();
         }
         self.stats.record_error(&error.to_string());
         self.server.record_error(session.request_origin(), error);
-        if error.may_retry() {
+        if error.is_retryable() {
             output.mark_retryable();
         }
         if session.wants_reply() {

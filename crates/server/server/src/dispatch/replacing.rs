@@ -16,7 +16,7 @@ use aryavarth_keyspace::error::CommandError;
 use aryavarth_keyspace::handles::access::KeyView;
 
 use super::evaluate::HaltReason;
-use super::wait::Wait;
+use super::wait::WaitCondition;
 use crate::command::RegisteredCommand;
 use crate::jobs::Job;
 use crate::replacement::PROPAGATION_DELAY;
@@ -68,12 +68,12 @@ impl RequestExecutor<'_> {
     /// Selects the key view through which a request reads, or postpones the request if the current
     /// view cannot serve it.
     #[inline(always)]
-    pub(super) fn choose_view(
+    pub(super) fn select_key_view(
         &mut self,
         session: &Session,
         spec: &RegisteredCommand,
     ) -> Result<(), HaltReason> {
-        self.access.use_view(KeyView::Database);
+        self.access.set_key_view(KeyView::Database);
         match self.server.loading.views.current_view() {
             KeyView::Database => Ok(()),
             view => self.choose_new_data(session, spec, view),
@@ -93,15 +93,17 @@ impl RequestExecutor<'_> {
         let is_unannounced = view == KeyView::Staged
             && self.server.cluster.is_some()
             && self.server.loading.views.age() < PROPAGATION_DELAY;
-        let now = clock::monotonic();
+        let now = clock::monotonic_now();
         let max_wait = if spec.flags.contains(Flags::WRITE) { MAX_WRITE_WAIT } else { MAX_WAIT };
         match dependency(session, spec) {
             Dependency::None => Ok(()),
             Dependency::NamedKeys if !is_unannounced => {
-                self.access.use_view(view);
+                self.access.set_key_view(view);
                 Ok(())
             }
-            _ if now < self.read_at + max_wait => Err(Wait::Until(now + RETRY_DELAY).into()),
+            _ if now < self.read_at + max_wait => {
+                Err(WaitCondition::Until(now + RETRY_DELAY).into())
+            }
             _ => Err(STILL_REPLACING.into()),
         }
     }
@@ -110,7 +112,7 @@ impl RequestExecutor<'_> {
     /// was admitted. If so, the request must be retried.
     #[inline(always)]
     pub(super) fn has_outdated_view(&self, session: &Session, spec: &RegisteredCommand) -> bool {
-        self.server.loading.views.current_view() != self.access.view()
+        self.server.loading.views.current_view() != self.access.key_view()
             && dependency(session, spec) != Dependency::None
     }
 
@@ -121,7 +123,7 @@ impl RequestExecutor<'_> {
         if dependency(session, spec) == Dependency::None {
             return job;
         }
-        let pinned = self.server.loading.views.pin(self.access.view());
+        let pinned = self.server.loading.views.pin(self.access.key_view());
         Box::new(move |server, reply| {
             let _pinned = pinned;
             job(server, reply)

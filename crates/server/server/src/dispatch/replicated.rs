@@ -12,12 +12,12 @@
 //!   its watched keys, subscriptions and cached values would be invalid under the next leader.
 
 use aryavarth_acl::spec::flags::Flags;
-use aryavarth_acl::spec::{Properties, RunsOn, SpecialCommand};
+use aryavarth_acl::spec::{CommandProperties, ExecutingNode, SpecialCommand};
 use aryavarth_base::clock;
 use aryavarth_connections::net::tunnel::TunnelOwner;
 use aryavarth_connections::session::Session;
 use aryavarth_connections::session::handover::SessionHandover;
-use aryavarth_keyspace::ReadFrom;
+use aryavarth_keyspace::ReadPreference;
 use aryavarth_keyspace::error::CommandError;
 use aryavarth_node::ClusterHandle;
 use aryavarth_replication::Timeout;
@@ -25,7 +25,7 @@ use aryavarth_resp::Args;
 use aryavarth_topology::{Mode, NodeId, Slot};
 
 use super::route::{KeyLocation, Route, await_route_change, wait_for_route};
-use super::wait::Wait;
+use super::wait::WaitCondition;
 use crate::command::RegisteredCommand;
 use crate::command::cluster::no_cluster_error;
 use crate::command::connection::has_invalid_credentials;
@@ -67,17 +67,19 @@ fn need(scripting: &Scripting, session: &Session, spec: &RegisteredCommand) -> N
     {
         return Need::Data;
     }
-    if spec.has(Properties::MANAGES_CLUSTER) {
+    if spec.has_property(CommandProperties::MANAGES_CLUSTER) {
         return Need::Operation;
     }
-    let has_chosen_node = matches!(session.read_preference(), ReadFrom::Replicas { .. });
+    let has_chosen_node = matches!(session.read_preference(), ReadPreference::Replicas { .. });
     match spec.runs_on {
-        RunsOn::LeaderOfKeys => Need::Data,
-        RunsOn::Leader => Need::Leader,
-        RunsOn::Node => Need::Node,
+        ExecutingNode::LeaderOfKeys => Need::Data,
+        ExecutingNode::Leader => Need::Leader,
+        ExecutingNode::Node => Need::Node,
         // A follower also runs scripts for clients that read from it, so these commands stay local
         // while a script is running here.
-        RunsOn::NodeWithScript if scripting.running.oldest().is_some() => Need::Node,
+        ExecutingNode::NodeWithScript if scripting.running.longest_running().is_some() => {
+            Need::Node
+        }
         _ if has_chosen_node && spec.flags.contains(Flags::ADMIN) => Need::Node,
         _ => Need::Leader,
     }
@@ -100,14 +102,14 @@ impl<'s> Router<'s> {
     }
 
     /// Determines where a command runs. All keys are treated as belonging to the same slot.
-    pub fn locate(
+    pub fn route_command(
         &self,
         session: &mut Session,
         spec: &RegisteredCommand,
         args: Args<'_>,
     ) -> KeyLocation {
         let leadership = &self.replicated.leadership;
-        if session.bound_term().is_some_and(|term| !leadership.still_leads(term)) {
+        if session.bound_term().is_some_and(|term| !leadership.is_leader_in_term(term)) {
             return KeyLocation::Decided(close(session));
         }
         let need = need(&self.server.scripting, session, spec);
@@ -117,14 +119,14 @@ impl<'s> Router<'s> {
         if let Err(error) = self.check_mode(session) {
             return KeyLocation::Decided(Route::Refused(error));
         }
-        if !session.has_used_leader()
+        if !session.has_run_leader_command()
             && let Some(term) = leadership.term()
         {
             session.bind_to_leader_term(term);
         }
         match need {
             Need::Data => KeyLocation::Slot(SHARD, Slot::for_key(b"")),
-            _ if session.has_used_leader() => KeyLocation::Nowhere,
+            _ if session.has_run_leader_command() => KeyLocation::Nowhere,
             _ => KeyLocation::Decided(match leadership.remote_leader() {
                 Some(leader) => self.tunnel_to_leader(session, leader),
                 None => wait_for_route(self.server, session),
@@ -145,7 +147,7 @@ impl<'s> Router<'s> {
         }
         match need {
             Need::Operation => session.mark_as_operator(),
-            _ => session.record_any_node_command(|| leadership.term()),
+            _ => session.record_local_command(|| leadership.term()),
         }
         // Retry a failed login on the leader, which may know users that this node lacks because
         // they are newer or come from its own ACL file.
@@ -161,11 +163,11 @@ impl<'s> Router<'s> {
     /// Checks that a single shard holds all keys. If the cluster turns out to be sharded, this node
     /// is about to shut down.
     fn check_mode(&self, session: &Session) -> Result<(), CommandError> {
-        if session.has_used_leader() && self.cluster.shards.slots().splits() == 0 {
+        if session.has_run_leader_command() && self.cluster.shards.slots().split_count() == 0 {
             return Ok(());
         }
         match self.cluster.views.latest_view().topology.as_ref().map(|topology| topology.mode()) {
-            Some(Mode::Replicated) if self.cluster.shards.slots().splits() == 0 => Ok(()),
+            Some(Mode::Replicated) if self.cluster.shards.slots().split_count() == 0 => Ok(()),
             Some(_) => Err(NOT_REPLICATED),
             None => Err(no_cluster_error(self.server.cluster.as_deref())),
         }
@@ -177,13 +179,14 @@ impl<'s> Router<'s> {
             return close(session);
         }
         let Router { server, cluster, replicated } = self;
-        let link = replicated.to_leader.link(cluster, replicated, &server.workers, leader);
+        let link =
+            replicated.to_leader.get_or_connect(cluster, replicated, &server.workers, leader);
         let owner = TunnelOwner::for_client(session.client());
         if let Some(tunnel) =
             link.and_then(|link| link.open(owner, &SessionHandover::encode(session)))
         {
-            session.enter_tunnel(tunnel);
-            Route::Later(Wait::Tunnel)
+            session.attach_tunnel(tunnel);
+            Route::Later(WaitCondition::Tunnel)
         } else {
             wait_for_route(self.server, session)
         }
@@ -193,9 +196,9 @@ impl<'s> Router<'s> {
 /// Routes a command for which no leader has been found yet. After a timeout, the command is
 /// rejected and the connection is closed, so that the client tries another node.
 pub(super) fn route_without_leader(server: &Server, session: &mut Session) -> Route {
-    let now = clock::monotonic();
-    let waited = session.wait_state().time_without_leader(now);
-    let timeout = server.timing().scale(LEADER_TIMEOUT);
+    let now = clock::monotonic_now();
+    let waited = session.wait_state().leader_wait_time(now);
+    let timeout = server.cluster_timing().scale(LEADER_TIMEOUT);
     if let Some(waited) = waited.filter(|waited| *waited < timeout) {
         return await_route_change(server, session, timeout - waited);
     }
@@ -207,5 +210,5 @@ pub(super) fn route_without_leader(server: &Server, session: &mut Session) -> Ro
 /// leader. Some of them would retry forever if they got an error reply instead.
 fn close(session: &mut Session) -> Route {
     session.close();
-    Route::Later(Wait::Until(clock::monotonic()))
+    Route::Later(WaitCondition::Until(clock::monotonic_now()))
 }

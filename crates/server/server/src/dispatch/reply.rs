@@ -12,9 +12,9 @@ use aryavarth_resp::Args;
 use aryavarth_write_path::BatchId;
 
 use super::confirm::with_leadership_check;
-use super::evaluate::ConnectionFlow;
+use super::evaluate::ConnectionAction;
 use super::execute::ExecutedRequest;
-use super::wait::Wait;
+use super::wait::WaitCondition;
 use crate::command::RegisteredCommand;
 use crate::command::server::debug;
 use crate::jobs::{JobClass, JobDescription};
@@ -48,7 +48,7 @@ impl RequestExecutor<'_> {
         spec: &'static RegisteredCommand,
         args: Args<'_>,
         ran: ExecutedRequest,
-    ) -> ConnectionFlow {
+    ) -> ConnectionAction {
         let ExecutedRequest { start, depends, outcome, kind, .. } = ran;
         if !session.wants_reply() && !spec.subscribes {
             output.truncate(start);
@@ -59,14 +59,17 @@ impl RequestExecutor<'_> {
             // A transaction that fails as a whole has no effects.
             && !(outcome == CommandOutcome::Failed && spec.special == SpecialCommand::Exec)
         {
-            self.server.replica.ledger.record_run(self.access.queue(ran.place.queue_id));
+            self.server
+                .replica
+                .ledger
+                .record_executed_command(self.access.lock_queue(ran.place.queue_id));
         }
         self.hold_reply(output, start, depends);
         self.unit.commit(self.server, output, depends);
         match &ran.after {
             Some(DeferredWork::Job(_)) => {}
             Some(DeferredWork::Keys(_)) if outcome != CommandOutcome::Failed => {
-                self.record_waiting_command(spec, outcome);
+                self.record_blocked_command(spec, outcome);
             }
             _ if depends.is_some() && kind == Some(TimedRequestKind::Write) => {
                 self.record_write(output, spec, args, outcome);
@@ -74,12 +77,12 @@ impl RequestExecutor<'_> {
             _ => self.record_command(session, spec, args, outcome),
         }
         if ran.after.is_none()
-            && let Some(request) = self.awaited_request(session, kind)
+            && let Some(request) = self.current_request_timing(session, kind)
         {
             output.track_latency(request);
         }
         self.serve_waiters();
-        if self.access.propose_if_large() {
+        if self.access.propose_batch_if_large() {
             self.unit.memory_charge().release_all();
         }
         self.continue_after(session, output, spec, args, ran)
@@ -108,20 +111,22 @@ impl RequestExecutor<'_> {
         spec: &'static RegisteredCommand,
         args: Args<'_>,
         ExecutedRequest { place, after, outcome, kind, class, queued_bytes, .. }: ExecutedRequest,
-    ) -> ConnectionFlow {
+    ) -> ConnectionAction {
         match after {
-            None => ConnectionFlow::Next,
-            Some(DeferredWork::Until(moment)) => ConnectionFlow::Blocked(Wait::Until(moment)),
+            None => ConnectionAction::Next,
+            Some(DeferredWork::Until(moment)) => {
+                ConnectionAction::Blocked(WaitCondition::Until(moment))
+            }
             // The client has already received an error reply, so it must not block.
             Some(DeferredWork::Keys(_)) if outcome == CommandOutcome::Failed => {
-                ConnectionFlow::Next
+                ConnectionAction::Next
             }
             Some(DeferredWork::Keys(awaited)) => {
                 let until =
                     self.begin_key_wait(session, args, (place.queue_id, place.needed), *awaited);
-                ConnectionFlow::Blocked(Wait::Keys(until))
+                ConnectionAction::Blocked(WaitCondition::Keys(until))
             }
-            Some(DeferredWork::Task) => ConnectionFlow::Blocked(Wait::Job),
+            Some(DeferredWork::Task) => ConnectionAction::Blocked(WaitCondition::Job),
             Some(DeferredWork::Job(job)) => {
                 let unfinished = self.deferred_stats(session, spec, args, outcome, kind);
                 let may_write = class == Some(JobClass::Script)
@@ -136,12 +141,12 @@ impl RequestExecutor<'_> {
                 let job = server.jobs.prepare(&server.data, client, purpose, job, unfinished);
                 // Messages published by the job must not overtake the client's earlier writes and
                 // messages.
-                if may_publish(spec) && output.has_unreleased() {
+                if may_publish(spec) && output.has_held_output() {
                     self.postponed_job = Some(Box::new(job));
                 } else {
                     server.jobs.submit(job);
                 }
-                ConnectionFlow::Blocked(Wait::Job)
+                ConnectionAction::Blocked(WaitCondition::Job)
             }
         }
     }

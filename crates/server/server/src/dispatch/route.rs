@@ -19,22 +19,22 @@ use aryavarth_acl::spec::flags::{Categories, Flags};
 use aryavarth_base::clock;
 use aryavarth_connections::net::OutputBuffer;
 use aryavarth_connections::session::Session;
-use aryavarth_connections::session::waiting::{NeededLeadership, ShardLeadershipTerm};
+use aryavarth_connections::session::waiting::{RequiredLeadership, ShardLeadershipTerm};
 use aryavarth_keyspace::error::{CommandError, LOADING, RESERVED_KEY_ERROR};
 use aryavarth_keyspace::handles::access::ReadSource;
 use aryavarth_keyspace::scope::KeyScope;
-use aryavarth_keyspace::{ReadFrom, RequestOrigin};
-use aryavarth_node::{ServingAuthority, reserved};
+use aryavarth_keyspace::{ReadPreference, RequestOrigin};
+use aryavarth_node::{ServingStatus, reserved};
 use aryavarth_replication::{ReadPolicy, Timeout};
 use aryavarth_resp::Args;
 use aryavarth_settings::{Reads, Routing};
 use aryavarth_topology::{NodeId, ShardId, Slot};
 use aryavarth_write_path::{QueueId, TermReadiness};
 
-use super::evaluate::{ConnectionFlow, HaltReason};
+use super::evaluate::{ConnectionAction, HaltReason};
 use super::forward::{Fanout, split_by_shard};
 use super::replicated::{self, Router};
-use super::wait::Wait;
+use super::wait::WaitCondition;
 use crate::command::RegisteredCommand;
 use crate::command::cluster::no_cluster_error;
 use crate::proxy::scatter::ShardKeyGroup;
@@ -52,9 +52,9 @@ pub(super) const RETRY_DELAY: Duration = Duration::from_millis(2);
 const LONGEST_SLEEP: Duration = Duration::from_millis(100);
 
 pub(crate) enum Route {
-    Here(NeededLeadership),
+    Here(RequiredLeadership),
     /// Route the request again after the given wait.
-    Later(Wait),
+    Later(WaitCondition),
     /// Forward the request to the leader of this shard.
     Forward(ShardId),
     /// Split the request and forward the parts to the leaders of several shards.
@@ -83,24 +83,24 @@ impl RequestExecutor<'_> {
         output: &mut OutputBuffer,
         spec: &'static RegisteredCommand,
         args: Args<'_>,
-    ) -> Result<NeededLeadership, HaltReason> {
+    ) -> Result<RequiredLeadership, HaltReason> {
         if self.server.cluster.is_none() {
-            return match spec.keys(&args).any(|key| reserved::is_reserved(&args[key])) {
+            return match spec.key_indexes(&args).any(|key| reserved::is_reserved(&args[key])) {
                 true => Err(RESERVED_KEY_ERROR.into()),
-                false => Ok(NeededLeadership::None),
+                false => Ok(RequiredLeadership::None),
             };
         }
         let flow = match RoutedRequest::new(self, session, spec, args).route() {
             Route::Here(needed) => return Ok(needed),
-            Route::Later(wait) => ConnectionFlow::Retry(wait),
+            Route::Later(wait) => ConnectionAction::Retry(wait),
             Route::Forward(shard) => {
                 self.authorize_queued_commands(session)?;
                 RoutedRequest::new(self, session, spec, args).forward(shard)
             }
             Route::Scatter(parts) => RoutedRequest::new(self, session, spec, args).scatter(parts),
             Route::Refused(error) => {
-                self.reject_misrouted(session, output, spec, &error);
-                ConnectionFlow::Next
+                self.reject_misrouted_request(session, output, spec, &error);
+                ConnectionAction::Next
             }
         };
         Err(HaltReason::Flow(flow))
@@ -131,7 +131,7 @@ impl<'r, 's> RoutedRequest<'r, 's> {
     /// Decides where a command runs in a cluster.
     fn route(&mut self) -> Route {
         #[cfg(feature = "simulated-cluster")]
-        if let Some(needed) = self.session.wait_state_mut().end_delay() {
+        if let Some(needed) = self.session.wait_state_mut().clear_delayed() {
             return Route::Here(needed);
         }
         if self.server.is_starting()
@@ -148,20 +148,20 @@ impl<'r, 's> RoutedRequest<'r, 's> {
             Ok(KeyLocation::Nowhere) if self.misses_keys() => {
                 wait_for_route(self.server, self.session)
             }
-            Ok(KeyLocation::Nowhere) => Route::Here(NeededLeadership::None),
+            Ok(KeyLocation::Nowhere) => Route::Here(RequiredLeadership::None),
             Ok(KeyLocation::Shards(parts)) => Route::Scatter(Fanout::Keys(parts)),
             Ok(KeyLocation::Slot(..)) if self.is_queued_for_forwarding() => {
-                Route::Here(NeededLeadership::None)
+                Route::Here(RequiredLeadership::None)
             }
             Ok(KeyLocation::Slot(shard, slot)) => match self.admit((shard, slot), splits) {
-                Route::Here(NeededLeadership::None) => {
-                    self.turn.access.read_from(ReadSource::Follower);
-                    let reads_several = self.spec.keys(&self.args).nth(1).is_some()
+                Route::Here(RequiredLeadership::None) => {
+                    self.turn.access.set_read_source(ReadSource::Follower);
+                    let reads_several = self.spec.key_indexes(&self.args).nth(1).is_some()
                         || may_read_repeatedly(self.spec)
-                        || self.session.wait_state().needs_records_lock();
+                        || self.session.wait_state().needs_replica_lock();
                     match reads_several {
                         true => self.lock_replica((shard, slot)),
-                        false => Route::Here(NeededLeadership::None),
+                        false => Route::Here(RequiredLeadership::None),
                     }
                 }
                 route => route,
@@ -174,7 +174,7 @@ impl<'r, 's> RoutedRequest<'r, 's> {
             route => route,
         };
         if !matches!(route, Route::Later(_)) {
-            self.session.wait_state_mut().end_wait_for_leader();
+            self.session.wait_state_mut().end_leader_wait();
         }
         #[cfg(feature = "simulated-cluster")]
         let route = self.delay_read(route);
@@ -191,13 +191,13 @@ impl<'r, 's> RoutedRequest<'r, 's> {
 
     /// Returns the number of shard splits that this node knows about.
     fn splits(&self) -> u32 {
-        self.server.cluster.as_deref().map_or(0, |cluster| cluster.shards.slots().splits())
+        self.server.cluster.as_deref().map_or(0, |cluster| cluster.shards.slots().split_count())
     }
 
     /// Randomly delays a read after its lease check, to simulate the thread being descheduled.
     #[cfg(feature = "simulated-cluster")]
     fn delay_read(&mut self, route: Route) -> Route {
-        let Route::Here(needed @ NeededLeadership::Of(..)) = route else { return route };
+        let Route::Here(needed @ RequiredLeadership::Of(..)) = route else { return route };
         let Some(host) = aryavarth_replication::simulation::Host::current() else { return route };
         if self.spec.needs_lock()
             || self.session.is_in_transaction()
@@ -208,21 +208,21 @@ impl<'r, 's> RoutedRequest<'r, 's> {
         self.session.wait_state_mut().mark_delayed(needed);
         let longest = if host.random().is_multiple_of(4) { 600 } else { 5 };
         let span = Duration::from_millis(host.random() % longest);
-        Route::Later(Wait::Until(clock::monotonic() + span))
+        Route::Later(WaitCondition::Until(clock::monotonic_now() + span))
     }
 
     fn slot_of(&mut self) -> Result<KeyLocation, CommandError> {
         let Some(cluster) = &self.server.cluster else { return Ok(KeyLocation::Nowhere) };
-        if self.spec.keys(&self.args).any(|key| reserved::is_reserved(&self.args[key])) {
+        if self.spec.key_indexes(&self.args).any(|key| reserved::is_reserved(&self.args[key])) {
             return Err(RESERVED_KEY_ERROR);
         }
         if let Some(router) = self.router() {
-            return Ok(router.locate(self.session, self.spec, self.args));
+            return Ok(router.route_command(self.session, self.spec, self.args));
         }
         let map = cluster.shards.slots();
-        if map.most().is_none() {
+        if map.max_shards().is_none() {
             let has_keys = self.spec.special != SpecialCommand::Exec
-                && self.spec.keys(&self.args).next().is_some();
+                && self.spec.key_indexes(&self.args).next().is_some();
             return if has_keys {
                 Err(no_cluster_error(self.server.cluster.as_deref()))
             } else {
@@ -269,7 +269,7 @@ impl<'r, 's> RoutedRequest<'r, 's> {
     /// Returns whether a keyspace-wide command would omit the keys of a shard that this node leads
     /// but cannot currently serve.
     fn misses_keys(&self) -> bool {
-        let is_of_leaders = self.session.read_preference() == ReadFrom::Leader
+        let is_of_leaders = self.session.read_preference() == ReadPreference::Leader
             || self.spec.flags.contains(Flags::WRITE);
         let is_about_all = match self.spec.special {
             SpecialCommand::Exec => {
@@ -280,10 +280,10 @@ impl<'r, 's> RoutedRequest<'r, 's> {
         is_about_all
             // Skip this check when serving part of a cluster-wide command, because the coordinating
             // node verifies that all shards were covered.
-            && self.session.client().flags().limited_scope().is_none()
+            && self.session.client().flags().restricted_scope().is_none()
             && is_of_leaders
             && (KeyScope::leads_unavailable_shard(&self.server.data)
-                || self.server.sharded_cluster().is_some_and(|it| it.is_advertised_wrongly()))
+                || self.server.sharded_cluster().is_some_and(|it| it.advertises_stale_leadership()))
     }
 
     /// Returns whether this session's commands are forwarded to the leader rather than redirected.
@@ -307,40 +307,41 @@ impl<'r, 's> RoutedRequest<'r, 's> {
     /// another node.
     fn admit(&mut self, (shard, slot): (ShardId, Slot), splits: u32) -> Route {
         let Some(cluster) = &self.server.cluster else {
-            return Route::Here(NeededLeadership::None);
+            return Route::Here(RequiredLeadership::None);
         };
         if cluster.shards.slots().owner_of(slot) != shard {
-            return retry_soon(self.server, self.session);
+            return retry_after_delay(self.server, self.session);
         }
         let local = cluster.shards.get(shard);
-        match local.authority() {
-            ServingAuthority::Leads(_) if self.misses_keys() => {
+        match local.serving_status() {
+            ServingStatus::Leads(_) if self.misses_keys() => {
                 wait_for_route(self.server, self.session)
             }
-            ServingAuthority::Leads(lease) => {
+            ServingStatus::Leads(lease) => {
                 let needed =
-                    NeededLeadership::Of(ShardLeadershipTerm { shard, term: lease.term, splits });
+                    RequiredLeadership::Of(ShardLeadershipTerm { shard, term: lease.term, splits });
                 // `EXEC` cannot be rerun, so leadership is confirmed with a quorum before it reads.
                 let reads = self.spec.special == SpecialCommand::Exec
                     || self.spec.flags.contains(Flags::READONLY);
                 if reads
-                    && self.server.config.hot_settings().read_confirmation() == Reads::ReadIndex
-                    && !self.session.wait_state_mut().take_confirmation(shard)
+                    && self.server.config.hot_settings().read_confirmation_mode()
+                        == Reads::ReadIndex
+                    && !self.session.wait_state_mut().take_leader_confirmation(shard)
                 {
-                    return self.confirm_with_quorum(shard);
+                    return self.confirm_leadership(shard);
                 }
                 if self.spec.needs_lock() {
                     let queue_id = QueueId::from_shard(shard);
                     // Lock the queue before checking whether the shard is closed, so that a
                     // leadership transfer cannot find the queue idle just before this write.
-                    let state = self.turn.access.queue(queue_id);
+                    let state = self.turn.access.lock_queue(queue_id);
                     if local.are_writes_paused() {
                         self.turn.access.release_queue();
                         return wait_for_route(self.server, self.session);
                     }
                     if state.begin_term(lease.term) == TermReadiness::Pending {
                         self.turn.access.release_queue();
-                        return retry_soon(self.server, self.session);
+                        return retry_after_delay(self.server, self.session);
                     }
                 }
                 if self.server.replicated.is_none() {
@@ -348,21 +349,21 @@ impl<'r, 's> RoutedRequest<'r, 's> {
                 }
                 Route::Here(needed)
             }
-            ServingAuthority::Elsewhere(_) | ServingAuthority::Unsure
+            ServingStatus::Elsewhere(_) | ServingStatus::Unsure
                 if self.may_read_from_follower() && !self.awaits_index() =>
             {
                 self.route_to_local_replica((shard, slot))
             }
             // Wait instead of redirecting, because the last known leader may be down with no quorum
             // to elect another.
-            ServingAuthority::Elsewhere(_) | ServingAuthority::Absent
+            ServingStatus::Elsewhere(_) | ServingStatus::Absent
                 if !cluster.views.latest_view().has_reachable_quorum(shard) =>
             {
                 wait_for_route(self.server, self.session)
             }
-            ServingAuthority::Elsewhere(node) => self.redirect_or_forward((shard, slot), node),
-            ServingAuthority::Unsure => wait_for_route(self.server, self.session),
-            ServingAuthority::Absent => {
+            ServingStatus::Elsewhere(node) => self.redirect_or_forward((shard, slot), node),
+            ServingStatus::Unsure => wait_for_route(self.server, self.session),
+            ServingStatus::Absent => {
                 let view = cluster.views.latest_view();
                 match view.leaders.get(&shard) {
                     Some(node) if view.myself != Some(*node) => {
@@ -380,7 +381,7 @@ impl<'r, 's> RoutedRequest<'r, 's> {
         self.spec.categories.contains(Categories::SEARCH)
             && self.router().is_some()
             && self.session.can_be_handed_over()
-            && self.args.get(1).is_some_and(|name| status::is_building(self.server, name))
+            && self.args.get(1).is_some_and(|name| status::is_index_building(self.server, name))
     }
 
     /// Redirects the client to another node, or forwards the command.
@@ -420,21 +421,21 @@ impl<'r, 's> RoutedRequest<'r, 's> {
 
     /// Asks a quorum to confirm that this node is still the leader, and schedules a retry of the
     /// command.
-    pub(super) fn confirm_with_quorum(&mut self, shard: ShardId) -> Route {
+    pub(super) fn confirm_leadership(&mut self, shard: ShardId) -> Route {
         let Some(cluster) = &self.server.cluster else {
             return wait_for_route(self.server, self.session);
         };
         let Some(group) = cluster.shards.get(shard).group() else {
             return wait_for_route(self.server, self.session);
         };
-        let confirmation = self.session.wait_state_mut().request_confirmation(shard);
+        let confirmation = self.session.wait_state_mut().request_leader_confirmation(shard);
         let work = async move {
             if group.read_barrier(ReadPolicy::ReadIndex).await.is_ok() {
-                confirmation.grant();
+                confirmation.mark_confirmed();
             }
         };
         self.server.jobs.retry_after_task(&cluster.runtime, self.turn.worker(), self.session, work);
-        Route::Later(Wait::Job)
+        Route::Later(WaitCondition::Job)
     }
 }
 
@@ -455,9 +456,9 @@ pub(super) fn wait_for_route(server: &Server, session: &mut Session) -> Route {
 
 /// Retries the command after [`RETRY_DELAY`], or rejects it if it has timed out. Unlike
 /// [`wait_for_route`], this does not wait for a route change.
-pub(super) fn retry_soon(server: &Server, session: &mut Session) -> Route {
+pub(super) fn retry_after_delay(server: &Server, session: &mut Session) -> Route {
     match time_left(server, session) {
-        Some(_) => Route::Later(Wait::Until(clock::monotonic() + RETRY_DELAY)),
+        Some(_) => Route::Later(WaitCondition::Until(clock::monotonic_now() + RETRY_DELAY)),
         None => Route::Refused(CommandError::NoLeader),
     }
 }
@@ -469,8 +470,8 @@ fn time_left(server: &Server, session: &mut Session) -> Option<Duration> {
     if session.transaction().is_some_and(|transaction| transaction.has_errors()) {
         return None;
     }
-    let waited = session.wait_state_mut().wait_for_leader(clock::monotonic());
-    server.timing().scale(LEADER_TIMEOUT).checked_sub(waited).filter(|left| !left.is_zero())
+    let waited = session.wait_state_mut().record_leader_wait(clock::monotonic_now());
+    server.cluster_timing().scale(LEADER_TIMEOUT).checked_sub(waited).filter(|left| !left.is_zero())
 }
 
 /// Waits until the cluster's routing has changed.
@@ -479,11 +480,13 @@ fn time_left(server: &Server, session: &mut Session) -> Option<Duration> {
 /// can cause one unnecessary retry, but saves requests that never wait from reading the change
 /// counter.
 pub(super) fn await_route_change(server: &Server, session: &mut Session, left: Duration) -> Route {
-    let count =
-        server.cluster.as_ref().map_or(0, |cluster| cluster.shards.route_changes().change_count());
-    let changes = session.wait_state_mut().replace_route_changes(count);
-    let until = clock::monotonic() + left.min(LONGEST_SLEEP);
-    Route::Later(Wait::NoRoute { changes, until })
+    let count = server
+        .cluster
+        .as_ref()
+        .map_or(0, |cluster| cluster.shards.route_change_signal().change_count());
+    let changes = session.wait_state_mut().swap_route_change_count(count);
+    let until = clock::monotonic_now() + left.min(LONGEST_SLEEP);
+    Route::Later(WaitCondition::NoRoute { changes, until })
 }
 
 const CROSS_SLOT: CommandError =

@@ -1,11 +1,11 @@
 //! Defines everything that a connection can wait for, and how each wait ends.
 //!
 //! Some waits end with an event for that connection, such as the result of its job. The others are
-//! [polled](Wait::is_polled): the worker calls [`Wait::is_over`] before it sleeps, and a thread
+//! [polled](WaitCondition::needs_polling): the worker calls [`WaitCondition::has_finished`] before it sleeps, and a thread
 //! that changes the condition wakes the workers afterwards. No wake-up can be lost in between, so
-//! only a [deadline](Wait::deadline) needs a timer.
+//! only a [deadline](WaitCondition::deadline) needs a timer.
 //!
-//! Commands do not choose a [`Wait`] themselves. A command either fails with a
+//! Commands do not choose a [`WaitCondition`] themselves. A command either fails with a
 //! [`RestartReason`](aryavarth_keyspace::error::RestartReason), and is rolled back and retried, or
 //! succeeds and hands over [`DeferredWork`](aryavarth_keyspace::handles::context::DeferredWork).
 //! Dispatch derives the wait from that.
@@ -22,7 +22,7 @@ use crate::server::Server;
 
 /// The event that a suspended connection is waiting for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Wait {
+pub enum WaitCondition {
     /// Waits for the connection's background job to finish.
     Job,
     /// Waits for records that were not in memory. The caller must
@@ -65,57 +65,74 @@ pub enum Wait {
     NoRoute { changes: u32, until: Duration },
 }
 
-impl Wait {
+impl WaitCondition {
     #[cold]
-    pub(super) fn full_queue(data: &Data, queue_id: QueueId) -> Wait {
-        let completed = data.batch_outcomes(queue_id).last_completed();
+    pub(super) fn for_queue_capacity(data: &Data, queue_id: QueueId) -> WaitCondition {
+        let completed = data.batch_outcomes(queue_id).last_completed_batch();
         let lease = data.cluster().and_then(|it| it.leased_term(queue_id.shard()));
-        Wait::FullQueue { queue_id, completed, has_lease: lease.is_some() }
+        WaitCondition::FullQueue { queue_id, completed, has_lease: lease.is_some() }
     }
 
-    /// Returns whether the worker has to call [`is_over`](Self::is_over) to detect the end of the
+    /// Returns whether the worker has to call [`has_finished`](Self::has_finished) to detect the end of the
     /// wait.
-    pub(crate) fn is_polled(self) -> bool {
+    pub(crate) fn needs_polling(self) -> bool {
         !matches!(
             self,
-            Wait::Job | Wait::Disk | Wait::Keys(_) | Wait::Leader | Wait::Tunnel | Wait::Output
+            WaitCondition::Job
+                | WaitCondition::Disk
+                | WaitCondition::Keys(_)
+                | WaitCondition::Leader
+                | WaitCondition::Tunnel
+                | WaitCondition::Output
         )
     }
 
     /// Returns the monotonic time at which a polled wait ends even if nothing wakes the worker.
     pub(crate) fn deadline(self) -> Option<Duration> {
         match self {
-            Wait::Until(until) | Wait::Pause(until) | Wait::NoRoute { until, .. } => Some(until),
+            WaitCondition::Until(until)
+            | WaitCondition::Pause(until)
+            | WaitCondition::NoRoute { until, .. } => Some(until),
             _ => None,
         }
     }
 
     /// Returns whether a polled wait has ended by `now`. If not, `worker` is woken when that
     /// changes.
-    pub(crate) fn is_over(self, server: &Server, worker: &WorkerHandle, now: Duration) -> bool {
+    pub(crate) fn has_finished(
+        self,
+        server: &Server,
+        worker: &WorkerHandle,
+        now: Duration,
+    ) -> bool {
         let data = &server.data;
         match self {
-            Wait::Job | Wait::Disk | Wait::Keys(_) | Wait::Leader | Wait::Tunnel | Wait::Output => {
-                false
+            WaitCondition::Job
+            | WaitCondition::Disk
+            | WaitCondition::Keys(_)
+            | WaitCondition::Leader
+            | WaitCondition::Tunnel
+            | WaitCondition::Output => false,
+            WaitCondition::Until(until) => until <= now,
+            WaitCondition::Pause(until) => {
+                until <= now || !server.clients.pause_state().may_be_active()
             }
-            Wait::Until(until) => until <= now,
-            Wait::Pause(until) => until <= now || !server.clients.pause().may_be_active(),
-            Wait::Lock { changes } => data.lock_change_count() != changes,
-            Wait::FullQueue { queue_id, .. } => {
-                worker.wake_on_completion();
-                Wait::full_queue(data, queue_id) != self
+            WaitCondition::Lock { changes } => data.lock_change_count() != changes,
+            WaitCondition::FullQueue { queue_id, .. } => {
+                worker.request_completion_wakeup();
+                WaitCondition::for_queue_capacity(data, queue_id) != self
             }
-            Wait::Messages => !server.notifier.is_congested(),
-            Wait::Eviction { arrived } => {
+            WaitCondition::Messages => !server.notifier.is_congested(),
+            WaitCondition::Eviction { arrived } => {
                 data.write_admission_at(arrived) != WriteAdmission::Waiting
             }
-            Wait::Catalog => !server.catalog.is_loading(),
-            Wait::NoRoute { changes, until } => {
-                until <= clock::monotonic()
+            WaitCondition::Catalog => !server.catalog.is_loading(),
+            WaitCondition::NoRoute { changes, until } => {
+                until <= clock::monotonic_now()
                     || server
                         .cluster
                         .as_ref()
-                        .is_none_or(|it| it.shards.route_changes().has_changed(changes))
+                        .is_none_or(|it| it.shards.route_change_signal().has_changed(changes))
             }
         }
     }

@@ -12,21 +12,21 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use aryavarth::{Effect, KeyspaceNumber, UnixMillis};
+use aryavarth::{KeyspaceNumber, UnixMillis, WriteEffect};
 use aryavarth_base::clock;
-use aryavarth_connections::net::{JobDone, WorkerMessage, has_peer_closed};
+use aryavarth_connections::net::{JobCompletion, WorkerMessage, has_peer_closed};
 use aryavarth_connections::session::Session;
-use aryavarth_connections::session::key_wait::WaitingSession;
-use aryavarth_connections::session::waiting::NeededLeadership;
+use aryavarth_connections::session::key_wait::BlockedSessionState;
+use aryavarth_connections::session::waiting::RequiredLeadership;
 use aryavarth_keyspace::error::CommandError;
 use aryavarth_keyspace::handles::awaited_keys::AwaitedKeys;
 use aryavarth_keyspace::handles::context::{CommandMode, Visibility};
 use aryavarth_resp::{Args, OwnedRequest, Reply};
 use aryavarth_types::types::ValueType;
-use aryavarth_write_path::{QueueId, QueueState, Waiter, WrittenKey};
+use aryavarth_write_path::{QueueId, QueueState, ReadyKey, Waiter};
 
 use crate::command::{RegisteredCommand, registry};
-use crate::run::resumed::Resumed;
+use crate::run::resumed::ResumeOutcome;
 use crate::run::{RequestExecutor, ServerContext};
 
 /// Maximum time that a thread spends serving blocked commands before it yields to other requests.
@@ -76,15 +76,15 @@ impl RequestExecutor<'_> {
         &mut self,
         session: &mut Session,
         args: Args<'_>,
-        (queue_id, needed): (QueueId, NeededLeadership),
+        (queue_id, needed): (QueueId, RequiredLeadership),
         awaited: AwaitedKeys,
     ) -> Option<Duration> {
         let AwaitedKeys { keys, until, runs_again, request, awaited } = awaited;
         let keyspace = self.access.keyspace().number();
-        let waiters = self.access.queue(queue_id).waiters();
+        let waiters = self.access.lock_queue(queue_id).waiters();
         let waiter = Arc::new(Waiter {
             arrival: waiters.next_sequence(),
-            session: Box::new(WaitingSession::new(session)),
+            session: Box::new(BlockedSessionState::new(session)),
             sent: request.is_some().then(|| OwnedRequest::from_args(args)),
             request: request.unwrap_or_else(|| OwnedRequest::from_args(args)),
             keys,
@@ -128,15 +128,15 @@ impl RequestExecutor<'_> {
         let waiters = state.waiters();
         if spec.key_specs.is_empty() {
             // A command without key arguments, such as `EXEC`, may touch any key.
-            return waiters.have_priority_on(keyspace, None);
+            return waiters.has_unserved_waiters(keyspace, None);
         }
-        spec.keys(&args).any(|key| waiters.have_priority_on(keyspace, Some(&args[key])))
+        spec.key_indexes(&args).any(|key| waiters.has_unserved_waiters(keyspace, Some(&args[key])))
     }
 
     #[cold]
     fn serve_written(&mut self, queue_id: QueueId) {
         // Nothing can be served while all keys are locked. Releasing the lock notifies a worker.
-        if self.access.queue(queue_id).locks().are_all_keys_locked() {
+        if self.access.lock_queue(queue_id).locks().are_all_keys_locked() {
             return;
         }
         // Do not serve during a leadership transfer, which would leave the outcome of a pop
@@ -153,19 +153,19 @@ impl RequestExecutor<'_> {
         let interrupted = self.begin_nested_timing();
         let begun = self.began;
         let mut step = TimeSlice { until: begun + SERVING_TIME, work: 0 };
-        while let Some(mut written) = self.access.queue(queue_id).waiters().pop_written_key() {
+        while let Some(mut written) = self.access.lock_queue(queue_id).waiters().pop_ready_key() {
             let is_finished = self.serve_line(queue_id, &mut written, &mut step);
-            if !is_finished || step.is_over(clock::monotonic()) {
-                let waiters = self.access.queue(queue_id).waiters();
-                waiters.interrupt((!is_finished).then_some(written));
-                if waiters.are_interrupted() {
+            if !is_finished || step.is_over(clock::monotonic_now()) {
+                let waiters = self.access.lock_queue(queue_id).waiters();
+                waiters.pause_serving((!is_finished).then_some(written));
+                if waiters.is_serving_paused() {
                     self.worker().send(WorkerMessage::ServeWaiters(queue_id));
                 }
                 break;
             }
         }
         // Exclude the time spent serving blocked commands from the duration of the current command.
-        self.began = interrupted + clock::monotonic().saturating_sub(begun);
+        self.began = interrupted + clock::monotonic_now().saturating_sub(begun);
         self.access.resume_request(suspended);
     }
 
@@ -174,10 +174,10 @@ impl RequestExecutor<'_> {
     fn serve_line(
         &mut self,
         queue_id: QueueId,
-        written: &mut WrittenKey,
+        written: &mut ReadyKey,
         step: &mut TimeSlice,
     ) -> bool {
-        let Some(database) = self.server.data.databases().database_of_keyspace(written.keyspace)
+        let Some(database) = self.server.data.databases().database_for_keyspace(written.keyspace)
         else {
             return true;
         };
@@ -185,26 +185,27 @@ impl RequestExecutor<'_> {
             step.work += 1;
             self.access.select(database);
             let found = self.record_key_expiry(queue_id, written.keyspace, &written.key);
-            let Some(waiter) = self.access.queue(queue_id).waiters().next_waiter(written, found)
+            let Some(waiter) =
+                self.access.lock_queue(queue_id).waiters().next_waiter(written, found)
             else {
                 return true;
             };
             // Skip disconnected clients, because anything popped for them would be lost. The
             // client's worker will remove it from the wait queue soon, but may not have noticed the
             // closed connection yet.
-            let client = WaitingSession::from_waiter(&waiter).client();
+            let client = BlockedSessionState::from_waiter(&waiter).client();
             let may_answer = client.is_blocked()
                 && !client.flags().killed.load(Ordering::Relaxed)
                 && !has_peer_closed(client.fd());
-            if may_answer && is_locked_out(self.access.queue(queue_id), &waiter) {
-                self.access.queue(queue_id).waiters().postpone(written);
+            if may_answer && is_locked_out(self.access.lock_queue(queue_id), &waiter) {
+                self.access.lock_queue(queue_id).waiters().defer_key(written);
             } else if may_answer
                 && self.serve(queue_id, &waiter, step) == Served::No
                 && waiter.awaited.is_group_read()
             {
-                written.skip_same_condition();
+                written.skip_equivalent_waiters();
             }
-            if step.is_over(clock::monotonic()) {
+            if step.is_over(clock::monotonic_now()) {
                 return false;
             }
         }
@@ -219,7 +220,7 @@ impl RequestExecutor<'_> {
         key: &[u8],
     ) -> Option<ValueType> {
         let AwaitedValue { found, expires_at } = self.awaited_value(queue_id, keyspace, key);
-        self.access.queue(queue_id).waiters().set_deadline(keyspace, key, expires_at);
+        self.access.lock_queue(queue_id).waiters().set_deadline(keyspace, key, expires_at);
         found
     }
 
@@ -231,9 +232,9 @@ impl RequestExecutor<'_> {
         key: &[u8],
     ) -> AwaitedValue {
         let now = self.access.reader().now();
-        let uncommitted = self.access.queue(queue_id).find_uncommitted(keyspace, key);
+        let uncommitted = self.access.lock_queue(queue_id).find_uncommitted_write(keyspace, key);
         let (found, expires_at) = match uncommitted.map(|uncommitted| uncommitted.effect) {
-            Some(Effect::Set { value, tag, expires_at })
+            Some(WriteEffect::Set { value, tag, expires_at })
                 if expires_at.is_none_or(|at| at > now) =>
             {
                 (ValueType::from_record(tag, value), expires_at)
@@ -253,36 +254,37 @@ impl RequestExecutor<'_> {
     /// Reruns a blocked command and sends the reply to its client, unless the command remains
     /// blocked.
     fn serve(&mut self, queue_id: QueueId, waiter: &Waiter, step: &mut TimeSlice) -> Served {
-        self.access.propose_if_large();
+        self.access.propose_batch_if_large();
         let args = waiter.request.args();
         let Some(spec) = registry::resolve(&args) else { return Served::No };
-        let mut session = WaitingSession::from_waiter(waiter).to_temporary_session();
+        let mut session = BlockedSessionState::from_waiter(waiter).to_temporary_session();
         let mut bytes = Vec::new();
         // Use transaction mode, in which commands never wait.
         let how = (CommandMode::Transaction, Visibility::Uncommitted);
-        let mut cx = ServerContext::new(&mut *self, &mut session, spec.entry(), queue_id, how);
+        let mut cx =
+            ServerContext::new(&mut *self, &mut session, spec.to_resolved(), queue_id, how);
         let server = cx.server();
         let mut reply =
-            server.data.reply(&mut bytes, cx.session.protocol(), cx.session.request_origin());
+            server.data.new_reply(&mut bytes, cx.session.protocol(), cx.session.request_origin());
         let (resumed, reply_bytes) = cx.resume(args, &mut reply);
         let depends = cx.call.depends;
         server.data.client_memory().release_reply_charge(&reply);
         step.work += reply_bytes / SHORT_REPLY;
         let result = match resumed {
-            Resumed::StillBlocked => return Served::No,
-            Resumed::Abandoned => return Served::Yes,
-            Resumed::Finished(result) => result,
+            ResumeOutcome::StillBlocked => return Served::No,
+            ResumeOutcome::Abandoned => return Served::Yes,
+            ResumeOutcome::Finished(result) => result,
         };
-        let may_retry = result.as_ref().is_err_and(CommandError::may_retry);
+        let may_retry = result.as_ref().is_err_and(CommandError::is_retryable);
         if let Err(error) = result {
             let text = error.to_string();
             self.stats.record_error(&text);
             bytes = Vec::new();
             Reply::new(&mut bytes, session.protocol()).error(&text);
         }
-        self.access.queue(queue_id).waiters().remove(waiter);
+        self.access.lock_queue(queue_id).waiters().remove(waiter);
         let sent = waiter.sent.as_ref().map_or(args, OwnedRequest::args);
-        self.record_served_command(&session, registry::resolve(&sent).unwrap_or(spec), sent);
+        self.record_unblocked_command(&session, registry::resolve(&sent).unwrap_or(spec), sent);
         if let Some(batch) = depends {
             self.touched.add(batch.queue_id);
         }
@@ -291,7 +293,7 @@ impl RequestExecutor<'_> {
             let client = client.id();
             let reply = bytes;
             let unfinished = None;
-            let done = JobDone { client, reply, depends, unfinished, may_retry };
+            let done = JobCompletion { client, reply, depends, unfinished, may_retry };
             worker.send(WorkerMessage::Done(done));
         }
         Served::Yes
@@ -302,7 +304,7 @@ impl RequestExecutor<'_> {
 fn is_locked_out(state: &mut QueueState, waiter: &Waiter) -> bool {
     let args = waiter.request.args();
     let locks = state.locks();
-    locks.any_held()
+    locks.has_held_locks()
         && registry::resolve(&args)
             .is_some_and(|it| locks.must_wait_for_keys(it.keys_to_write(args)))
 }

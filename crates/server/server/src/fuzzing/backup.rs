@@ -7,12 +7,14 @@
 
 use std::collections::BTreeMap;
 
-use aryavarth_backup::{Archive, BackupStorage, Error, History, RestorePlan, RestorePoint, Result};
+use aryavarth_backup::{
+    Archive, BackupHistory, BackupStorage, Error, RestorePlan, RestorePoint, Result,
+};
 use aryavarth_resp::Decoder;
-use aryavarth_topology::Position;
+use aryavarth_topology::ChangeStreamPosition;
 use parking_lot::Mutex;
 
-use super::data_files::check_count;
+use super::data_files::assert_request_count;
 use crate::restore::check_command;
 
 #[derive(Default)]
@@ -46,12 +48,12 @@ pub fn backup(bytes: &[u8]) -> usize {
         let name = String::from_utf8_lossy(parts.next().unwrap_or_default());
         root.put(&name, parts.next().unwrap_or_default().to_vec()).expect("it is in memory");
     }
-    let Ok(History { archive, catalog, .. }) = root.select_history(None) else { return 0 };
+    let Ok(BackupHistory { archive, catalog, .. }) = root.select_history(None) else { return 0 };
     archive.verify(&catalog).expect("it is in memory");
-    let moments = RestorePlan::restorable_windows(&catalog).into_iter().flat_map(|window| {
+    let moments = RestorePlan::restorable_time_ranges(&catalog).into_iter().flat_map(|window| {
         [
             RestorePoint::Time(*window.start()),
-            RestorePoint::Position(Position { time: *window.end(), number: 1 }),
+            RestorePoint::Position(ChangeStreamPosition { time: *window.end(), number: 1 }),
         ]
     });
     let mut commands = 0;
@@ -60,10 +62,10 @@ pub fn backup(bytes: &[u8]) -> usize {
         .filter_map(|until| RestorePlan::new(&catalog, until).ok())
     {
         // Any error is a valid outcome.
-        let _ = plan.settings(&archive);
+        let _ = plan.read_saved_settings(&archive);
         let _ = plan.replay(&archive, &mut |entry| {
             check_command(&mut Decoder::default(), &entry.command)?;
-            check_count(&entry.command, 1);
+            assert_request_count(&entry.command, 1);
             commands += 1;
             Ok::<(), Error>(())
         });

@@ -16,12 +16,12 @@ use aryavarth_types::append_only::{AofCommandReader, manifest_file_names};
 use aryavarth_types::rdb::{RdbEntry, RdbItem, RdbReader, RdbValue};
 use aryavarth_types::types::ValueType;
 
-use super::parse::{self, OutputEnding};
-use crate::psync::replica::fuzzing::{discover, follow};
-use crate::rdb_files::commands_for;
+use super::parse::{self, TrailingOutput};
+use crate::psync::replica::fuzzing::{fuzz_discovery, fuzz_replication_stream};
+use crate::rdb_files::rdb_item_to_commands;
 use crate::server::Server;
 use crate::startup::start_committer;
-use crate::worker::{IdleState, ManualWorker};
+use crate::worker::{IdleReason, ManualWorker};
 
 /// Maximum length of a value, in bytes.
 const LONGEST: usize = 1 << 16;
@@ -35,15 +35,17 @@ pub fn rdb(bytes: &[u8]) -> usize {
     let Ok(mut snapshot) = RdbReader::open_aof_base(bytes, LONGEST) else { return 0 };
     let mut packed = Vec::new();
     let mut values = 0;
-    while let Ok(Some(item)) = snapshot.read() {
+    while let Ok(Some(item)) = snapshot.read_item() {
         let RdbItem::Entry(entry) = item else { continue };
         let RdbValue::Object(object) = &entry.value else { continue };
         let uses = uses_of(object.value_type());
-        let restore =
-            commands_for(RdbItem::Entry(Box::new(RdbEntry { key: b"k".to_vec(), ..*entry })));
-        restore.expect("it has a value")[0].pack_into(&mut packed);
+        let restore = rdb_item_to_commands(RdbItem::Entry(Box::new(RdbEntry {
+            key: b"k".to_vec(),
+            ..*entry
+        })));
+        restore.expect("it has a value")[0].encode_into(&mut packed);
         for line in uses.split(", ").chain(["PTTL k", "DUMP k", "DEL k"]) {
-            line.split(' ').collect::<Command>().pack_into(&mut packed);
+            line.split(' ').collect::<Command>().encode_into(&mut packed);
         }
         values += 1;
     }
@@ -77,10 +79,10 @@ pub fn aof(bytes: &[u8]) -> usize {
     let mut commands = AofCommandReader::new(bytes, 0);
     let mut packed = Vec::new();
     let mut count = 0;
-    while let Ok(read @ 1..) = commands.read(&mut packed) {
+    while let Ok(read @ 1..) = commands.read_next_command(&mut packed) {
         count += read;
     }
-    check_count(&packed, count);
+    assert_request_count(&packed, count);
     Destination::with(|destination| destination.run(&destination.writes_among(&packed)));
     files.len() + count as usize
 }
@@ -89,15 +91,15 @@ pub fn aof(bytes: &[u8]) -> usize {
 /// commands found.
 pub fn replication(bytes: &[u8]) -> usize {
     Destination::with(|Destination { server, .. }| {
-        let (packed, count) = follow(&server.data, bytes).unwrap_or_default();
-        check_count(&packed, count);
-        discover(&server.config, bytes) + count as usize
+        let (packed, count) = fuzz_replication_stream(&server.data, bytes).unwrap_or_default();
+        assert_request_count(&packed, count);
+        fuzz_discovery(&server.config, bytes) + count as usize
     })
 }
 
 /// Asserts that `packed` decodes to exactly `count` requests. A loader waits for one reply per
 /// command, so the counts must agree.
-pub(super) fn check_count(packed: &[u8], count: u64) {
+pub(super) fn assert_request_count(packed: &[u8], count: u64) {
     let mut found = (0, 0);
     aryavarth_write_path::EncodedCommands::for_each_command(packed, |words, packed| {
         found = (found.0 + u64::from(!words.is_empty()), found.1 + packed.len());
@@ -155,8 +157,8 @@ impl Destination {
             }
         });
         for key in keys {
-            cmd("DUMP").arg(&key).pack_into(&mut writes);
-            cmd("DEL").arg(&key).pack_into(&mut writes);
+            cmd("DUMP").arg(&key).encode_into(&mut writes);
+            cmd("DEL").arg(&key).encode_into(&mut writes);
         }
         writes
     }
@@ -165,11 +167,11 @@ impl Destination {
         if packed.is_empty() {
             return;
         }
-        let is_listening = self.connection.send(packed) == IdleState::Listening;
+        let is_listening = self.connection.send(packed) == IdleReason::Listening;
         let output = self.connection.take_output();
         assert_ne!(
             parse::count_replies(&output).1,
-            OutputEnding::Malformed,
+            TrailingOutput::Malformed,
             "{}",
             output.escape_ascii()
         );

@@ -23,7 +23,8 @@ pub fn json(bytes: &[u8]) -> usize {
     let new = parse(new).unwrap_or_default();
     for how in [WriteMode::Set, WriteMode::OnlyAdd, WriteMode::OnlyReplace, WriteMode::Merge] {
         let mut root = root.clone();
-        let written = within_limit(|budget| edit::write(&mut root, &path, (how, &new), budget));
+        let written =
+            within_limit(|budget| edit::write_at_path(&mut root, &path, (how, &new), budget));
         if let Ok(is_written) = written {
             assert!(how != WriteMode::OnlyReplace || is_written != matches.is_empty());
             check(&root);

@@ -4,8 +4,8 @@
 //!  script │ 0xFE │ ARGV[1] │ 0xFE │ ARGV[2] …      a script of one byte chooses one of CALLS
 //! ```
 
-use aryavarth_lua::{Host, Interpreter, LogLevel, Random, Script, ScriptControl};
-use aryavarth_resp::{OwnedRequest, Protocol, Reply, is_one_reply};
+use aryavarth_lua::{Host, Interpreter, LogLevel, Script, ScriptControl, ScriptRng};
+use aryavarth_resp::{OwnedRequest, Protocol, Reply, is_single_reply};
 
 /// Fixed scripts that pass fuzzed arguments to the library functions that parse input. Mutating a
 /// script usually only breaks its syntax.
@@ -41,7 +41,7 @@ pub fn lua(bytes: &[u8]) -> usize {
     let mut reply = Reply::new(&mut output, [Protocol::Two, Protocol::Three][bytes.len() % 2]);
     let outcome =
         interpreter.eval(&script, words.args().split_at(0), &mut Echo::default(), &mut reply);
-    assert!(outcome.is_err() || is_one_reply(&output), "{}", output.escape_ascii());
+    assert!(outcome.is_err() || is_single_reply(&output), "{}", output.escape_ascii());
     usize::from(outcome.is_ok())
 }
 
@@ -49,12 +49,12 @@ pub fn lua(bytes: &[u8]) -> usize {
 #[derive(Default)]
 struct Echo {
     checks: usize,
-    random: Random,
+    random: ScriptRng,
 }
 
 impl Host for Echo {
     fn call(&mut self, words: &OwnedRequest, reply: &mut Reply<'_>) {
-        reply.array(words.args().len());
+        reply.array_header(words.args().len());
         words.args().iter().for_each(|word| reply.bulk(word));
     }
 
@@ -77,7 +77,7 @@ impl Host for Echo {
         usize::MAX
     }
 
-    fn random(&self) -> &Random {
+    fn random(&self) -> &ScriptRng {
         &self.random
     }
 }

@@ -7,7 +7,7 @@ const DEEPEST: usize = 16;
 
 /// What follows the last complete reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum OutputEnding {
+pub(super) enum TrailingOutput {
     /// The output ends with a complete reply.
     Whole,
     /// The output ends with an incomplete reply.
@@ -17,7 +17,7 @@ pub(super) enum OutputEnding {
 }
 
 /// Counts the replies in `bytes`.
-pub(super) fn count_replies(bytes: &[u8]) -> (usize, OutputEnding) {
+pub(super) fn count_replies(bytes: &[u8]) -> (usize, TrailingOutput) {
     let mut rest = bytes;
     let mut count = 0;
     while !rest.is_empty() {
@@ -27,18 +27,18 @@ pub(super) fn count_replies(bytes: &[u8]) -> (usize, OutputEnding) {
         };
         count += 1;
     }
-    (count, OutputEnding::Whole)
+    (count, TrailingOutput::Whole)
 }
 
 /// Parses one reply at the start of `bytes` and returns the remaining bytes.
-fn reply(bytes: &[u8], depth: usize) -> Result<&[u8], OutputEnding> {
-    let end = memmem::find(bytes, b"\r\n").ok_or(OutputEnding::Cut)?;
+fn reply(bytes: &[u8], depth: usize) -> Result<&[u8], TrailingOutput> {
+    let end = memmem::find(bytes, b"\r\n").ok_or(TrailingOutput::Cut)?;
     let line = &bytes[..end];
     let rest = &bytes[end + 2..];
     let text = std::str::from_utf8(line.get(1..).unwrap_or_default());
     let number =
-        || text.ok().and_then(|text| text.parse::<i64>().ok()).ok_or(OutputEnding::Malformed);
-    let is = |right: bool| if right { Ok(rest) } else { Err(OutputEnding::Malformed) };
+        || text.ok().and_then(|text| text.parse::<i64>().ok()).ok_or(TrailingOutput::Malformed);
+    let is = |right: bool| if right { Ok(rest) } else { Err(TrailingOutput::Malformed) };
     match line.first() {
         Some(b'+' | b'-') => is(!line.contains(&b'\r') && !line.contains(&b'\n')),
         Some(b':') => number().map(|_| rest),
@@ -49,12 +49,12 @@ fn reply(bytes: &[u8], depth: usize) -> Result<&[u8], OutputEnding> {
         Some(b'$' | b'=') => match number()? {
             -1 => Ok(rest),
             length => {
-                let length = usize::try_from(length).map_err(|_| OutputEnding::Malformed)?;
-                let end = rest.get(length..).ok_or(OutputEnding::Cut)?;
+                let length = usize::try_from(length).map_err(|_| TrailingOutput::Malformed)?;
+                let end = rest.get(length..).ok_or(TrailingOutput::Cut)?;
                 match end {
                     [b'\r', b'\n', rest @ ..] => Ok(rest),
-                    [] | [b'\r'] => Err(OutputEnding::Cut),
-                    _ => Err(OutputEnding::Malformed),
+                    [] | [b'\r'] => Err(TrailingOutput::Cut),
+                    _ => Err(TrailingOutput::Malformed),
                 }
             }
         },
@@ -63,10 +63,10 @@ fn reply(bytes: &[u8], depth: usize) -> Result<&[u8], OutputEnding> {
             if count == -1 {
                 return Ok(rest);
             }
-            let count = u64::try_from(count).map_err(|_| OutputEnding::Malformed)?;
+            let count = u64::try_from(count).map_err(|_| TrailingOutput::Malformed)?;
             let count = if *kind == b'%' { 2 * count } else { count };
             (0..count).try_fold(rest, |rest, _| reply(rest, depth + 1))
         }
-        _ => Err(OutputEnding::Malformed),
+        _ => Err(TrailingOutput::Malformed),
     }
 }

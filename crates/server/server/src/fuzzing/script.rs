@@ -61,7 +61,7 @@ enum Choice {
 }
 
 /// Returns a random number generator seeded from `bytes`.
-pub(super) fn random(bytes: &[u8]) -> fastrand::Rng {
+pub(super) fn seeded_rng(bytes: &[u8]) -> fastrand::Rng {
     fastrand::Rng::with_seed(xxh3_64(bytes))
 }
 
@@ -81,7 +81,7 @@ impl ClientTraffic {
             }
             [] => Vec::new(),
         };
-        let mut random = random(source);
+        let mut random = seeded_rng(source);
         let longest = [3, 40, 1000, 100_000][random.usize(..4)];
         let mut cuts = Vec::new();
         let mut at = 0;

@@ -5,8 +5,8 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use aryavarth_query::{
-    Defaults, FieldSelection, Host, KeyContent, ParsedSearch, Result, Schema, SearchBudget,
-    SearchError, SlotCoverage, StoredDocument,
+    FieldSelection, KeyContent, ParsedSearch, Result, Schema, SearchBudget, SearchDefaults,
+    SearchError, SearchHost, SlotCoverage, StoredDocument,
 };
 use aryavarth_resp::OwnedRequest;
 use aryavarth_search_index::{Index, SavedGraphs};
@@ -29,7 +29,7 @@ impl SearchBudget for OneDocument {
     }
 }
 
-impl Host for OneDocument {
+impl SearchHost for OneDocument {
     fn read(&self, _: &[u8], _: FieldSelection<'_>) -> Result<Option<KeyContent>> {
         Ok(Some(self.content.clone()))
     }
@@ -50,7 +50,7 @@ pub fn search(bytes: &[u8]) -> usize {
     let host = OneDocument { content: KeyContent::Json(document.to_vec()), used: Cell::new(0) };
     let mut index = Index::new(Arc::clone(&schema), &SavedGraphs::new());
     index
-        .set(
+        .update_document(
             b"key",
             Some(StoredDocument {
                 content: Some(host.content.clone()),
@@ -61,9 +61,9 @@ pub fn search(bytes: &[u8]) -> usize {
             &host,
         )
         .expect("the index has no files");
-    index.end_loading();
+    index.finish_loading();
     let words = OwnedRequest::from_arguments(lines);
-    let defaults = Defaults::UNLIMITED;
+    let defaults = SearchDefaults::UNLIMITED;
     let requests = [ParsedSearch::parse_search, ParsedSearch::parse_aggregate]
         .map(|parse| parse(&schema, words.args(), defaults, &host));
     let found =

@@ -36,13 +36,13 @@ type OpenJob = (JobDescription, End);
 pub(super) struct ActiveJobs(Arc<Mutex<BTreeMap<ClientId, Vec<OpenJob>>>>);
 
 /// A guard that unregisters its job on drop, even if the job never ran.
-pub(super) struct OpenJobGuard {
+pub(super) struct ActiveJobGuard {
     jobs: ActiveJobs,
     client: ClientId,
     end: End,
 }
 
-impl Drop for OpenJobGuard {
+impl Drop for ActiveJobGuard {
     fn drop(&mut self) {
         let mut jobs = self.jobs.0.lock();
         let own = jobs.entry(self.client).or_default();
@@ -55,27 +55,27 @@ impl Drop for OpenJobGuard {
 }
 
 impl ActiveJobs {
-    pub fn add(&self, client: ClientId, purpose: JobDescription) -> OpenJobGuard {
+    pub fn add(&self, client: ClientId, purpose: JobDescription) -> ActiveJobGuard {
         let end = End::default();
         self.0.lock().entry(client).or_default().push((purpose, Arc::clone(&end)));
-        OpenJobGuard { jobs: self.clone(), client, end }
+        ActiveJobGuard { jobs: self.clone(), client, end }
     }
 
     pub fn latest_for_client(&self, client: ClientId) -> Option<JobDescription> {
         self.0.lock().get(&client)?.last().map(|(purpose, _)| *purpose)
     }
 
-    pub fn writing_jobs(&self) -> WritingJobs {
+    pub fn pending_write_jobs(&self) -> PendingWriteJobs {
         let jobs = self.0.lock();
         let writing = jobs.values().flatten().filter(|(purpose, _)| purpose.may_write);
-        WritingJobs(writing.map(|(_, end)| Arc::clone(end)).collect())
+        PendingWriteJobs(writing.map(|(_, end)| Arc::clone(end)).collect())
     }
 }
 
 /// A snapshot of the unfinished jobs that may write, used to wait for their completion.
-pub struct WritingJobs(Vec<End>);
+pub struct PendingWriteJobs(Vec<End>);
 
-impl WritingJobs {
+impl PendingWriteJobs {
     pub fn all_finished(&self) -> bool {
         self.0.iter().all(|end| end.get().is_some())
     }
@@ -101,9 +101,9 @@ mod tests {
         let jobs = ActiveJobs::default();
         let client = ClientId(1);
         let old = jobs.add(client, purpose(true));
-        let before_reuse = jobs.writing_jobs();
+        let before_reuse = jobs.pending_write_jobs();
         let new = jobs.add(client, purpose(false));
-        assert!(!jobs.writing_jobs().all_finished());
+        assert!(!jobs.pending_write_jobs().all_finished());
         drop(old);
         assert!(before_reuse.all_finished());
         assert!(jobs.latest_for_client(client).is_some_and(|it| !it.may_write));

@@ -138,14 +138,14 @@ impl<T: Send + 'static> Pool<T> {
         }))
     }
 
-    /// Lets [`send`](Pool::send) start threads.
+    /// Lets [`submit`](Pool::submit) start threads.
     pub fn enable_thread_spawning(&self) {
         self.0.state.lock().threads.get_or_insert_default();
     }
 
     /// Starts all shared threads now. `perform` creates the closure with which each thread runs its
     /// tasks.
-    pub fn start_shared<P>(&self, perform: impl Fn() -> P) -> std::io::Result<()>
+    pub fn spawn_shared_threads<P>(&self, perform: impl Fn() -> P) -> std::io::Result<()>
     where
         P: Fn(T) + Send + 'static,
     {
@@ -157,7 +157,7 @@ impl<T: Send + 'static> Pool<T> {
 
     /// Submits a task, starting a thread if necessary. A closed pool drops the task, because all
     /// connections have closed by then.
-    pub fn send<P>(&self, owner: TaskOwner, work: T, perform: impl FnOnce() -> P)
+    pub fn submit<P>(&self, owner: TaskOwner, work: T, perform: impl FnOnce() -> P)
     where
         P: Fn(T) + Send + 'static,
     {
@@ -226,12 +226,12 @@ impl<T: Send + 'static> Pool<T> {
     }
 
     /// Returns whether any task is waiting for other tasks to finish.
-    pub fn has_waiting(&self) -> bool {
+    pub fn has_waiting_tasks(&self) -> bool {
         self.0.state.lock().schedule.shares.values().any(|share| !share.waiting.is_empty())
     }
 
     /// Removes and returns the waiting tasks that match `is_removed`.
-    pub fn remove_waiting(&self, is_removed: impl Fn(&T) -> bool) -> Vec<T> {
+    pub fn remove_waiting_tasks(&self, is_removed: impl Fn(&T) -> bool) -> Vec<T> {
         self.0.state.lock().schedule.remove_waiting(is_removed)
     }
 

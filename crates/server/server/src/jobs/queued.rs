@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use aryavarth_keyspace::Data;
-use aryavarth_keyspace::memory::HeldMemory;
+use aryavarth_keyspace::memory::OwnedMemoryCharge;
 
 /// Requests of up to this many bytes are always queued and are not counted. Each connection can
 /// have at most one queued request.
@@ -20,7 +20,7 @@ pub(super) struct QueuedRequests {
 /// A guard that accounts for a queued request's memory until it is dropped.
 pub(super) struct QueuedRequest {
     _share: Share,
-    held: HeldMemory,
+    held: OwnedMemoryCharge,
 }
 
 /// One request's contribution to the total size of the waiting requests.
@@ -42,7 +42,10 @@ impl QueuedRequests {
         (bytes > SHORT).then(|| {
             self.total.fetch_add(bytes, Ordering::Relaxed);
             let total = Arc::clone(&self.total);
-            QueuedRequest { _share: Share { total, bytes }, held: data.client_memory().hold(bytes) }
+            QueuedRequest {
+                _share: Share { total, bytes },
+                held: data.client_memory().charge_owned(bytes),
+            }
         })
     }
 }
@@ -50,7 +53,7 @@ impl QueuedRequests {
 impl QueuedRequest {
     /// Marks the request as no longer queued. It still counts as client memory until the returned
     /// guard is dropped.
-    pub fn start(self) -> HeldMemory {
+    pub fn start(self) -> OwnedMemoryCharge {
         self.held
     }
 }

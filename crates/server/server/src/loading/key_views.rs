@@ -38,14 +38,14 @@ impl KeyViews {
     /// Makes `view` the view of new requests. Calls must not overlap.
     pub(super) fn set(&self, view: KeyView) {
         if self.current_view() != view {
-            self.changed_at.store(clock::monotonic().as_micros() as u64, SeqCst);
+            self.changed_at.store(clock::monotonic_now().as_micros() as u64, SeqCst);
             self.current.store(view as usize, SeqCst);
         }
     }
 
     /// Returns how long the current view has been in effect.
     pub fn age(&self) -> Duration {
-        clock::monotonic().saturating_sub(Duration::from_micros(self.changed_at.load(SeqCst)))
+        clock::monotonic_now().saturating_sub(Duration::from_micros(self.changed_at.load(SeqCst)))
     }
 
     /// Keeps `view` valid until the returned guard is dropped. The caller must either hold a write
@@ -57,7 +57,7 @@ impl KeyViews {
     }
 
     /// Returns whether a job still uses a view other than the current one.
-    pub fn is_earlier_view_pinned(&self) -> bool {
+    pub fn is_older_view_pinned(&self) -> bool {
         let current = self.current_view();
         VIEWS.iter().zip(&self.pins).any(|(view, pins)| *view != current && pins.load(SeqCst) > 0)
     }

@@ -11,12 +11,13 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 use aryavarth_backup::{
-    Archive, Directory, Error, History, RestorePlan, RestorePoint, Result, Timestamp, serve,
+    Archive, BackupHistory, Error, LocalDirectoryStorage, RestorePlan, RestorePoint, Result,
+    Timestamp, serve_storage_requests,
 };
 use aryavarth_diagnostics::exit::Exit;
 use aryavarth_object_storage::ObjectStorage;
 use aryavarth_os::panics::exit_on_panic;
-use aryavarth_server::restore::{OnRejectedKey, RestoreSummary, restore};
+use aryavarth_server::restore::{RejectedKeyPolicy, RestoreSummary, restore};
 use aryavarth_settings::is_url;
 use serde_json::{Value, json};
 
@@ -28,7 +29,8 @@ pub fn main() -> ExitCode {
     let ended = match &aryavarth_diagnostics::arguments::original_arguments()[2..] {
         [task, url] if task == "storage" => {
             let storage = ObjectStorage::open(&url.to_string_lossy(), |_| false);
-            serve(&storage, io::stdin().lock(), io::stdout().lock()).map(|()| Exit::Done)
+            serve_storage_requests(&storage, io::stdin().lock(), io::stdout().lock())
+                .map(|()| Exit::Done)
         }
         words => {
             let (answer, exit) = match run_restore(words) {
@@ -43,8 +45,10 @@ pub fn main() -> ExitCode {
 
 fn run_restore(words: &[OsString]) -> Result<Value> {
     let (words, on_refusal) = match words {
-        [others @ .., last] if words.len() == 7 && last == "skip" => (others, OnRejectedKey::Skip),
-        _ => (words, OnRejectedKey::Fail),
+        [others @ .., last] if words.len() == 7 && last == "skip" => {
+            (others, RejectedKeyPolicy::Skip)
+        }
+        _ => (words, RejectedKeyPolicy::Fail),
     };
     let (source, history, directory, until, prefix) = match words {
         [task, source, history, directory, until, prefix] if task == "restore" => {
@@ -53,7 +57,7 @@ fn run_restore(words: &[OsString]) -> Result<Value> {
         _ => return Err(Error::Server("use `aryavarth restore`".to_owned())),
     };
     let until = if until == "end" { RestorePoint::End } else { RestorePoint::parse(&until)? };
-    let History { id, archive, catalog } =
+    let BackupHistory { id, archive, catalog } =
         open(source)?.select_history(Some(&*history).filter(|id| !id.is_empty()))?;
     let plan = RestorePlan::new(&catalog, until)?;
     let RestoreSummary { keys, skipped } =
@@ -65,6 +69,6 @@ fn run_restore(words: &[OsString]) -> Result<Value> {
 fn open(source: &OsStr) -> Result<Archive> {
     Ok(match source.to_str().filter(|text| is_url(text)) {
         Some(url) => Archive::new(ObjectStorage::open(url, |_| false)?),
-        None => Archive::new(Directory(source.into())),
+        None => Archive::new(LocalDirectoryStorage(source.into())),
     })
 }

@@ -48,12 +48,12 @@ fn to_json(forked: &ForkedCluster) -> String {
         json!({"node": it.node.0, "directory": it.directory.to_string_lossy(), "shards": shards})
     };
     let nodes: Vec<_> = forked.nodes.iter().map(node).collect();
-    let cluster = forked.topology.cluster().to_string();
+    let cluster = forked.topology.cluster_id().to_string();
     json!({"cluster": cluster, "origin": forked.origin.to_string(), "nodes": nodes}).to_string()
 }
 
 fn to_text(forked: &ForkedCluster) -> String {
-    let cluster = forked.topology.cluster();
+    let cluster = forked.topology.cluster_id();
     let mut text = format!("Created cluster {cluster} from copies of cluster {}.\n", forked.origin);
     for ForkedNode { node, directory, shards } in &forked.nodes {
         let numbers: Vec<String> = shards.iter().map(ToString::to_string).collect();

@@ -13,7 +13,7 @@ use aryavarth_diagnostics::failure::{Failure, OutputStyle, Result};
 use aryavarth_node::StartupMode;
 use aryavarth_os::logging::ConsoleStream;
 use aryavarth_settings::{
-    Config, ConfigSources, NO_SENTINEL, RedisArguments, RedisInvocation, Switch,
+    Config, ConfigSources, RedisArguments, RedisInvocation, SENTINEL_UNSUPPORTED_MESSAGE, Switch,
 };
 use aryavarth_topology::Address;
 
@@ -58,7 +58,7 @@ fn has_name_in(names: &[&str]) -> bool {
 
 pub fn main() -> ExitCode {
     if has_name_in(&SENTINEL_NAMES) {
-        return Failure::new(Exit::Usage, NO_SENTINEL).report(OutputStyle::Text);
+        return Failure::new(Exit::Usage, SENTINEL_UNSUPPORTED_MESSAGE).report(OutputStyle::Text);
     }
     let call = match RedisInvocation::parse(original_arguments().iter().skip(1).cloned()) {
         Ok(call) => call,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use aryavarth::UnixMillis;
 use aryavarth::disk::{Access, DirectRead, Disk, DiskFile, DiskLock, LockError};
 
-use super::{LimitedFile, MemoryFiles};
+use super::{MemoryFiles, SizeLimitedFile};
 
 /// A disk on which the files below one directory grow only within the memory budget. It passes all
 /// other operations to the real disk.
@@ -31,7 +31,7 @@ impl Disk for TmpfsDisk {
         if access == Access::ReadOnly || !path.starts_with(&self.directory) {
             return Ok(file);
         }
-        Ok(Arc::new(LimitedFile::on_tmpfs(&self.files, file)))
+        Ok(Arc::new(SizeLimitedFile::on_tmpfs(&self.files, file)))
     }
 
     fn free_space(&self, path: &Path) -> io::Result<u64> {

@@ -12,7 +12,7 @@ use super::MemoryFiles;
 
 /// A file of the store that grows only within the budget. One thread at a time changes its length.
 #[derive(Debug)]
-pub(crate) struct LimitedFile {
+pub(crate) struct SizeLimitedFile {
     file: Arc<dyn DiskFile>,
     files: Arc<MemoryFiles>,
     /// Whether the file is on the heap and must account for its own length. A tmpfs reports the
@@ -20,15 +20,15 @@ pub(crate) struct LimitedFile {
     is_on_heap: bool,
 }
 
-impl LimitedFile {
+impl SizeLimitedFile {
     /// Creates an empty file on the heap, which may have up to `capacity` bytes.
-    pub fn on_heap(files: &Arc<MemoryFiles>, capacity: u64) -> io::Result<LimitedFile> {
+    pub fn on_heap(files: &Arc<MemoryFiles>, capacity: u64) -> io::Result<SizeLimitedFile> {
         let file = MemoryDisk::new().open(Path::new("unnamed"), Access::CreateNew { capacity })?;
-        Ok(LimitedFile { file, files: Arc::clone(files), is_on_heap: true })
+        Ok(SizeLimitedFile { file, files: Arc::clone(files), is_on_heap: true })
     }
 
-    pub(super) fn on_tmpfs(files: &Arc<MemoryFiles>, file: Arc<dyn DiskFile>) -> LimitedFile {
-        LimitedFile { file, files: Arc::clone(files), is_on_heap: false }
+    pub(super) fn on_tmpfs(files: &Arc<MemoryFiles>, file: Arc<dyn DiskFile>) -> SizeLimitedFile {
+        SizeLimitedFile { file, files: Arc::clone(files), is_on_heap: false }
     }
 
     fn count_growth(&self, bytes: u64) {
@@ -44,13 +44,13 @@ impl LimitedFile {
     }
 }
 
-impl Drop for LimitedFile {
+impl Drop for SizeLimitedFile {
     fn drop(&mut self) {
         self.count_release(self.file.length());
     }
 }
 
-impl DiskFile for LimitedFile {
+impl DiskFile for SizeLimitedFile {
     fn read(&self, offset: u64, length: usize) -> io::Result<Cow<'_, [u8]>> {
         self.file.read(offset, length)
     }

@@ -25,7 +25,7 @@ use aryavarth_os::files::Tmpfs;
 use parking_lot::Mutex;
 
 use self::disk::TmpfsDisk;
-pub(crate) use self::file::LimitedFile;
+pub(crate) use self::file::SizeLimitedFile;
 use crate::memory_budget::{FileUsage, MemoryMeasurement};
 
 /// A store's reserved space is smaller than the total size of its other files divided by this
@@ -68,7 +68,7 @@ impl BudgetedStorage {
     /// Returns the storage for a store in `directory`, which is an absolute path that need not
     /// exist yet. If it is on a tmpfs, the files below it are limited.
     pub fn in_directory(real: Arc<dyn Disk>, directory: &Path) -> BudgetedStorage {
-        let Some(tmpfs) = Tmpfs::containing(&directory.join(aryavarth::SEGMENTS)) else {
+        let Some(tmpfs) = Tmpfs::for_path(&directory.join(aryavarth::SEGMENTS)) else {
             return BudgetedStorage::unlimited(real);
         };
         let files = Arc::new(MemoryFiles { tmpfs: Some(tmpfs), ..MemoryFiles::default() });
@@ -82,13 +82,13 @@ impl BudgetedStorage {
 
 impl MemoryFiles {
     /// Declares that the store may put files on the heap. Called before it is opened.
-    pub fn begin_using_heap(&self) {
+    pub fn enable_heap_files(&self) {
         self.uses_heap.store(true, Ordering::Relaxed);
         self.set_first_budget();
     }
 
     /// Declares that the store creates no more files on the heap.
-    pub fn stop_using_heap(&self) {
+    pub fn disable_heap_files(&self) {
         self.uses_heap.store(false, Ordering::Relaxed);
     }
 
@@ -130,7 +130,7 @@ impl MemoryFiles {
     fn set_first_budget(&self) {
         let measured =
             MemoryMeasurement { files: self.usage(), ..MemoryMeasurement::measure_process() };
-        self.set_budget(measured.file_limit(), DiskFullness::Ample);
+        self.set_budget(measured.total_file_size_limit(), DiskFullness::Ample);
     }
 
     fn current(&self) -> FileUsage {
@@ -162,7 +162,7 @@ mod tests {
     #[test]
     fn files_share_the_budget_and_return_their_part() {
         let files = with_budget(1000);
-        let [first, second] = [(); 2].map(|()| LimitedFile::on_heap(&files, 5000).unwrap());
+        let [first, second] = [(); 2].map(|()| SizeLimitedFile::on_heap(&files, 5000).unwrap());
         first.allocate(600).unwrap();
         assert_eq!(second.allocate(500).unwrap_err().kind(), io::ErrorKind::StorageFull);
         assert_eq!((second.length(), files.free_bytes()), (0, 400));
@@ -175,7 +175,7 @@ mod tests {
     #[test]
     fn released_space_can_be_used_again_while_the_files_exceed_the_budget() {
         let files = with_budget(1000);
-        let [reserve, copy] = [(); 2].map(|()| LimitedFile::on_heap(&files, 5000).unwrap());
+        let [reserve, copy] = [(); 2].map(|()| SizeLimitedFile::on_heap(&files, 5000).unwrap());
         reserve.allocate(900).unwrap();
         let state = || (files.free_bytes(), files.usage().unwrap().excess);
         files.set_budget(500, DiskFullness::Ample);

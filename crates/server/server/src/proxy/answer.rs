@@ -3,28 +3,28 @@
 use std::sync::Arc;
 
 use aryavarth_connections::clients::{ConnectionOrigin, UnblockReply};
-use aryavarth_connections::net::handle::PeerCallState;
+use aryavarth_connections::net::handle::PeerSessionState;
 use aryavarth_connections::net::{PeerReplies, PeerRequests, WorkerHandle, WorkerMessage};
 use aryavarth_connections::session::Session;
-use aryavarth_connections::session::watched_keys::WatchTicket;
-use aryavarth_node::retry_later;
+use aryavarth_connections::session::watched_keys::RemoteWatchId;
+use aryavarth_node::encode_retry_response;
 use aryavarth_topology::NodeId;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use super::keyspace::shards::verify_leadership;
 use super::peer_replies;
-use super::requests::{CallPrecondition, RECALL, ReceivedRequests, decode};
-use super::watch::{self, ParkedWatch, ParkedWatches};
+use super::requests::{CallPrecondition, ReceivedRequests, UNBLOCK_MESSAGE, decode};
+use super::watch::{self, SavedWatch, SavedWatches};
 use crate::server::Server;
 
 /// Executes requests forwarded by another node on the least busy worker. Returns an empty response
 /// if execution was interrupted.
 pub(crate) async fn answer_peer_requests(server: &Arc<Server>, from: NodeId, body: &[u8]) -> Bytes {
-    if body == RECALL {
+    if body == UNBLOCK_MESSAGE {
         for client in server.clients.all() {
             if matches!(*client.origin(), ConnectionOrigin::Node(node) if node == from) {
-                server.workers.unblock(&client, UnblockReply::Stopping);
+                server.workers.unblock_client(&client, UnblockReply::Stopping);
             }
         }
         return Bytes::new();
@@ -39,7 +39,7 @@ pub(crate) async fn answer_peer_requests(server: &Arc<Server>, from: NodeId, bod
     }
     let login = match user {
         None => None,
-        Some(user) => match server.acl.login_verified(user) {
+        Some(user) => match server.acl.login_preauthenticated(user) {
             Some(login) => Some(login),
             None => return unknown_user(user),
         },
@@ -67,33 +67,35 @@ pub(crate) async fn answer_peer_requests(server: &Arc<Server>, from: NodeId, bod
 async fn run_under(
     server: &Server,
     condition: Option<CallPrecondition>,
-    run: impl FnOnce(PeerCallState) -> oneshot::Receiver<PeerReplies>,
+    run: impl FnOnce(PeerSessionState) -> oneshot::Receiver<PeerReplies>,
 ) -> Option<Bytes> {
-    let plain = PeerCallState::default();
+    let plain = PeerSessionState::default();
     let replies = match condition {
         None => run(plain).await.ok()?,
         Some(CallPrecondition::Unchanged(number)) => {
-            run(PeerCallState { resumed_watch: Some(number), ..plain }).await.ok()?
+            run(PeerSessionState { resumed_watch: Some(number), ..plain }).await.ok()?
         }
         Some(CallPrecondition::Watches(resumed_watch)) => {
             let node = server.cluster.as_deref()?.member()?.id();
-            let number = server.parked_watches.issue_ticket_number();
-            let replies =
-                run(PeerCallState { resumed_watch, parking: Some(number), ..plain }).await.ok()?;
+            let number = server.parked_watches.next_watch_id();
+            let replies = run(PeerSessionState { resumed_watch, parking: Some(number), ..plain })
+                .await
+                .ok()?;
             if replies.bytes == watch::OK {
-                return Some(watch::ticket_reply(WatchTicket { node, number }).into());
+                return Some(watch::encode_watch_reply(RemoteWatchId { node, number }).into());
             }
             drop(server.parked_watches.take(number));
             replies
         }
         Some(CallPrecondition::Leads(shards)) => {
             let cluster = server.cluster.as_deref()?;
-            let not_led = || Some(retry_later("this node does not lead all these shards"));
+            let not_led =
+                || Some(encode_retry_response("this node does not lead all these shards"));
             let Some((scope, terms)) = verify_leadership(cluster, &shards) else {
                 return not_led();
             };
             let replies =
-                run(PeerCallState { scope: Some(Box::new(scope)), ..plain }).await.ok()?;
+                run(PeerSessionState { scope: Some(Box::new(scope)), ..plain }).await.ok()?;
             if verify_leadership(cluster, &shards).is_none_or(|(_, now)| now != terms) {
                 return not_led();
             }
@@ -104,23 +106,23 @@ async fn run_under(
 }
 
 /// The state of an incoming forwarded call, including the `WATCH` that it resumes, if any.
-pub(crate) struct AcceptedCall {
-    state: PeerCallState,
-    watch: Option<ParkedWatch>,
+pub(crate) struct IncomingPeerCall {
+    state: PeerSessionState,
+    watch: Option<SavedWatch>,
 }
 
-impl AcceptedCall {
+impl IncomingPeerCall {
     /// Accepts a forwarded call, and takes over the `WATCH` state that an earlier call saved for
     /// it. Returns `None` if that state has been lost.
-    pub fn accept(parked: &ParkedWatches, state: PeerCallState) -> Option<AcceptedCall> {
+    pub fn accept(parked: &SavedWatches, state: PeerSessionState) -> Option<IncomingPeerCall> {
         let watch = match state.resumed_watch {
             Some(number) => Some(parked.take(number)?),
             None => None,
         };
-        Some(AcceptedCall { state, watch })
+        Some(IncomingPeerCall { state, watch })
     }
 
-    pub fn prepare(self, session: &mut Session) {
+    pub fn configure_session(self, session: &mut Session) {
         if let Some(scope) = self.state.scope {
             session.client().flags().restrict_scope(*scope);
         }
@@ -128,7 +130,7 @@ impl AcceptedCall {
             watch.resume(session);
         }
         if let Some(number) = self.state.parking {
-            session.park_watch_as(number);
+            session.save_watch_on_close(number);
         }
     }
 }
@@ -136,7 +138,7 @@ impl AcceptedCall {
 /// Builds the response for the node that forwarded the requests.
 fn response(PeerReplies { bytes, may_retry }: PeerReplies) -> Bytes {
     match may_retry {
-        true => retry_later(&String::from_utf8_lossy(&bytes)),
+        true => encode_retry_response(&String::from_utf8_lossy(&bytes)),
         false => bytes.into(),
     }
 }
@@ -152,7 +154,7 @@ fn unknown_user(user: &[u8]) -> Bytes {
 #[cfg(test)]
 mod tests {
 
-    use aryavarth_node::reason_to_retry;
+    use aryavarth_node::decode_retry_reason;
 
     use super::*;
 
@@ -160,7 +162,7 @@ mod tests {
     fn only_the_leader_decides_whether_requests_are_sent_again() {
         let error = "-TRYAGAIN Leadership changed; nothing was written\r\n";
         let answer = |may_retry| response(PeerReplies { bytes: error.into(), may_retry });
-        assert_eq!(reason_to_retry(&answer(true)).as_deref(), Some(error));
+        assert_eq!(decode_retry_reason(&answer(true)).as_deref(), Some(error));
         assert_eq!(answer(false), error, "a script has returned it");
     }
 }

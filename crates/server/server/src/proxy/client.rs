@@ -12,7 +12,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_connections::net::PeerReplies;
-use aryavarth_node::{CLIENT_REQUESTS, Member, NodeError, reason_to_retry};
+use aryavarth_node::{CLIENT_REQUESTS, Member, NodeError, decode_retry_reason};
 use aryavarth_replication::{Error, Timeout};
 use aryavarth_resp::{ErrorKind, Protocol};
 use aryavarth_topology::{Database, NodeId, ShardId};
@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use super::answer::answer_peer_requests;
 use super::peer_replies;
 use super::replies::{last_reply, with_abort_reason};
-use super::requests::{ForwardedRequests, RECALL, RetryRisk, encode};
+use super::requests::{ForwardedRequests, RetrySafety, UNBLOCK_MESSAGE, encode};
 use crate::server::Server;
 
 /// How long to look for a leader.
@@ -89,14 +89,14 @@ async fn forward_within(
                 ForwardOutcome::Replies(replies) => match last_reply(&replies, forwarded.skipped) {
                     Some(reply) => return with_abort_reason(reply, &replies, forwarded.skipped),
                     // The leader was stopped in the middle of a transaction.
-                    None if forwarded.harm == RetryRisk::Twice => return UNANSWERED.to_vec(),
+                    None if forwarded.harm == RetrySafety::Twice => return UNANSWERED.to_vec(),
                     None => {}
                 },
-                ForwardOutcome::Retry(_) if server.data.shutdown().is_closing() => {
-                    return PeerReplies::unprocessed_error().bytes;
+                ForwardOutcome::Retry(_) if server.data.shutdown_signal().is_closing() => {
+                    return PeerReplies::retryable_error().bytes;
                 }
                 ForwardOutcome::Retry(why) => hint = redirect_target(&member, &why),
-                ForwardOutcome::Missing if forwarded.harm == RetryRisk::Twice => {
+                ForwardOutcome::Missing if forwarded.harm == RetrySafety::Twice => {
                     return UNANSWERED.to_vec();
                 }
                 ForwardOutcome::Missing | ForwardOutcome::NotReached => {}
@@ -128,7 +128,7 @@ pub(super) async fn send_internal_requests(
     node: NodeId,
     requests: Vec<u8>,
 ) -> bool {
-    let own = ForwardedRequests::from_node(Database::FIRST, RetryRisk::Twice, requests);
+    let own = ForwardedRequests::from_node(Database::FIRST, RetrySafety::Twice, requests);
     member.forward_to(node, Bytes::from(encode(&own)), ANSWER_TIMEOUT).await.is_ok()
 }
 
@@ -136,8 +136,9 @@ pub(super) async fn send_internal_requests(
 /// its reply, whereas dropping the request could lose an element that was just popped.
 pub(crate) async fn unblock_forwarded_commands(member: &Member, node: NodeId) {
     // Failures are ignored because the caller retries.
-    let _ =
-        member.forward_to(node, [&[CLIENT_REQUESTS], RECALL].concat().into(), ANSWER_TIMEOUT).await;
+    let _ = member
+        .forward_to(node, [&[CLIENT_REQUESTS], UNBLOCK_MESSAGE].concat().into(), ANSWER_TIMEOUT)
+        .await;
 }
 
 /// Runs a keyless read on the given node on behalf of a user. Returns `None` if the node does not
@@ -151,7 +152,7 @@ pub(crate) async fn read_at_node(
     let member = server.cluster.as_deref()?.member()?;
     member.topology()?.nodes().find(|known| known.id == node)?;
     let read =
-        ForwardedRequests::from_client(&user, Protocol::Two, database, RetryRisk::None, requests);
+        ForwardedRequests::from_client(&user, Protocol::Two, database, RetrySafety::None, requests);
     match send_to_leader(&server, member, node, &encode(&read).into(), ANSWER_TIMEOUT).await {
         ForwardOutcome::Replies(replies) => Some(replies),
         ForwardOutcome::Retry(_) | ForwardOutcome::Missing | ForwardOutcome::NotReached => None,
@@ -193,7 +194,7 @@ pub(super) async fn send_to_leader(
             .map(|it| peer_replies::track_memory(server.data.client_memory(), it))
     };
     match replies {
-        Ok(replies) if !replies.is_empty() => match reason_to_retry(&replies) {
+        Ok(replies) if !replies.is_empty() => match decode_retry_reason(&replies) {
             Some(why) => ForwardOutcome::Retry(why),
             None => ForwardOutcome::Replies(replies),
         },
@@ -206,7 +207,7 @@ pub(super) async fn send_to_leader(
 fn redirect_target(member: &Member, replies: &str) -> Option<NodeId> {
     let moved = replies
         .lines()
-        .find(|line| ErrorKind::of_reply(line.as_bytes()) == Some(ErrorKind::Moved))?;
+        .find(|line| ErrorKind::from_reply(line.as_bytes()) == Some(ErrorKind::Moved))?;
     let address = moved.splitn(3, ' ').nth(2)?;
     let topology = member.topology()?;
     topology

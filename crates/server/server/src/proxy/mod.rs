@@ -26,8 +26,8 @@ mod requests;
 pub(crate) mod scatter;
 pub(crate) mod watch;
 
-pub(crate) use self::answer::{AcceptedCall, answer_peer_requests};
+pub(crate) use self::answer::{IncomingPeerCall, answer_peer_requests};
 pub(crate) use self::client::{
     forward, forward_blocking, read_at_node, unblock_forwarded_commands,
 };
-pub(crate) use self::requests::{ForwardedRequests, RetryRisk};
+pub(crate) use self::requests::{ForwardedRequests, RetrySafety};

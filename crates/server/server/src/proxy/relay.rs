@@ -20,7 +20,7 @@ use super::client::send_internal_requests;
 const MAX_WAITING: usize = 32 << 20;
 
 #[derive(Default)]
-pub struct Relay {
+pub struct PeerBroadcaster {
     queues: Mutex<HashMap<NodeId, Queue>>,
 }
 
@@ -34,7 +34,7 @@ struct Queue {
     has_lost: bool,
 }
 
-impl Relay {
+impl PeerBroadcaster {
     /// Sends a request to all other nodes.
     pub fn send(self: &Arc<Self>, cluster: &ClusterHandle, request: &[u8]) {
         let Some(member) = cluster.member() else { return };
@@ -71,7 +71,7 @@ impl Relay {
     }
 }
 
-async fn serve(relay: Arc<Relay>, member: Arc<Member>, node: NodeId) {
+async fn serve(relay: Arc<PeerBroadcaster>, member: Arc<Member>, node: NodeId) {
     while let Some(requests) = relay.take(node) {
         if !send_internal_requests(&member, node, requests).await {
             tracing::debug!(%node, "messages lost: the node does not answer");

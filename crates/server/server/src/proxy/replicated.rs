@@ -29,7 +29,7 @@ use aryavarth_base::clock;
 use aryavarth_connections::net::tunnel::TunnelOwner;
 use aryavarth_connections::net::{WorkerHandle, WorkerMessage};
 use aryavarth_connections::session::Session;
-use aryavarth_node::{ClusterHandle, LocalShards, ServingAuthority, ViewPublisher};
+use aryavarth_node::{ClusterHandle, LocalShards, ServingStatus, ViewPublisher};
 use aryavarth_replication::{Role, Timeout, Timing};
 use aryavarth_topology::{Address, NodeId, ShardId};
 use parking_lot::Mutex;
@@ -84,8 +84,8 @@ impl ReplicatedServerState {
     /// Blocks until no follower has a link to this node, or until a timeout. A follower closes its
     /// link once it knows the next leader and has received its outstanding replies.
     pub fn wait_for_links_to_close(&self) {
-        let until = clock::monotonic() + LINKS_TIMEOUT;
-        while Arc::strong_count(&self.links) > 1 && clock::monotonic() < until {
+        let until = clock::monotonic_now() + LINKS_TIMEOUT;
+        while Arc::strong_count(&self.links) > 1 && clock::monotonic_now() < until {
             std::thread::sleep(LINKS_TIMEOUT / 200);
         }
     }
@@ -143,13 +143,13 @@ impl Leadership {
     /// of the lease, for example during a slow sync, is tolerated.
     pub fn term(&self) -> Option<Term> {
         let local = self.shards.get(SHARD);
-        let now = clock::monotonic();
+        let now = clock::monotonic_now();
         if let Some(lease) = local.lease() {
             *self.last_lease.lock() = Some((lease.term, now));
             return Some(lease.term);
         }
         let (term, seen) = (*self.last_lease.lock())?;
-        let leadership = local.group()?.leadership();
+        let leadership = local.group()?.watch_leadership();
         let leadership = leadership.borrow();
         let leads = leadership.role == Role::Leader && leadership.term == term;
         (leads && now.saturating_sub(seen) < self.timing.scale(ISOLATED_AFTER)).then_some(term)
@@ -157,7 +157,7 @@ impl Leadership {
 
     /// Returns whether this node is still serving clients as the leader of `term`.
     #[inline]
-    pub fn still_leads(&self, term: Term) -> bool {
+    pub fn is_leader_in_term(&self, term: Term) -> bool {
         let lease = self.shards.get(SHARD).lease();
         lease.map(|lease| lease.term).or_else(|| self.term()) == Some(term)
     }
@@ -165,10 +165,10 @@ impl Leadership {
     /// Returns the current leader, if it is known and is not this node.
     pub fn remote_leader(&self) -> Option<NodeId> {
         let view = self.views.latest_view();
-        let leader = match self.shards.get(SHARD).authority() {
-            ServingAuthority::Leads(_) | ServingAuthority::Unsure => None,
-            ServingAuthority::Elsewhere(node) => Some(node),
-            ServingAuthority::Absent => view.leaders.get(&SHARD).copied(),
+        let leader = match self.shards.get(SHARD).serving_status() {
+            ServingStatus::Leads(_) | ServingStatus::Unsure => None,
+            ServingStatus::Elsewhere(node) => Some(node),
+            ServingStatus::Absent => view.leaders.get(&SHARD).copied(),
         };
         leader.filter(|node| Some(*node) != view.myself && view.has_reachable_quorum(SHARD))
     }

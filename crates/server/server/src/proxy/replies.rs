@@ -5,10 +5,10 @@ use aryavarth_resp::{EXEC_ABORT_PREFIX, ErrorReason};
 /// Returns the reply that follows the first `skipped` lines, or a single error that rejects all the
 /// requests. Returns `None` if there are fewer replies than requests.
 pub(super) fn last_reply(replies: &[u8], skipped: usize) -> Option<&[u8]> {
-    if replies.starts_with(b"-") && after_line(replies).is_some_and(<[u8]>::is_empty) {
+    if replies.starts_with(b"-") && skip_line(replies).is_some_and(<[u8]>::is_empty) {
         return Some(replies);
     }
-    let rest = (0..skipped).try_fold(replies, |rest, _| after_line(rest))?;
+    let rest = (0..skipped).try_fold(replies, |rest, _| skip_line(rest))?;
     (!rest.is_empty()).then_some(rest)
 }
 
@@ -17,7 +17,7 @@ pub(super) fn last_reply(replies: &[u8], skipped: usize) -> Option<&[u8]> {
 pub(super) fn with_abort_reason(reply: &[u8], replies: &[u8], skipped: usize) -> Vec<u8> {
     let mut lines = replies.split_inclusive(|byte| *byte == b'\n').take(skipped);
     match lines.find_map(|line| line.strip_prefix(b"-")) {
-        Some(error) if ErrorReason::of_reply(reply) == Some(ErrorReason::QueueingFailed) => {
+        Some(error) if ErrorReason::from_reply(reply) == Some(ErrorReason::QueueingFailed) => {
             [b"-", EXEC_ABORT_PREFIX.as_bytes(), error].concat()
         }
         _ => reply.to_vec(),
@@ -25,7 +25,7 @@ pub(super) fn with_abort_reason(reply: &[u8], replies: &[u8], skipped: usize) ->
 }
 
 /// Returns the bytes after the first line, or `None` if that line is unterminated.
-pub(super) fn after_line(bytes: &[u8]) -> Option<&[u8]> {
+pub(super) fn skip_line(bytes: &[u8]) -> Option<&[u8]> {
     let end = bytes.iter().position(|byte| *byte == b'\n')?;
     Some(&bytes[end + 1..])
 }
@@ -38,16 +38,16 @@ pub(super) fn parse_tagged_integer(reply: &[u8], tag: u8) -> Option<i64> {
 }
 
 /// Splits a RESP array of strings and nulls into its elements, leaving them encoded.
-pub(super) fn elements(reply: &[u8]) -> Option<Vec<&[u8]>> {
+pub(super) fn split_array_elements(reply: &[u8]) -> Option<Vec<&[u8]>> {
     let count = parse_tagged_integer(reply, b'*')?;
-    let mut rest = after_line(reply)?;
+    let mut rest = skip_line(reply)?;
     let mut found = Vec::new();
     for _ in 0..count {
         let length = match rest.first()? {
             b'_' => None,
             _ => usize::try_from(parse_tagged_integer(rest, b'$')?).ok(),
         };
-        let line = rest.len() - after_line(rest)?.len();
+        let line = rest.len() - skip_line(rest)?.len();
         let whole = line + length.map_or(0, |length| length + 2);
         found.push(rest.get(..whole)?);
         rest = &rest[whole..];
@@ -82,10 +82,16 @@ mod tests {
     #[test]
     fn only_well_formed_arrays_are_split() {
         let reply = b"*3\r\n$1\r\na\r\n$-1\r\n$2\r\n\r\n\r\n";
-        assert_eq!(elements(reply).unwrap(), [&b"$1\r\na\r\n"[..], b"$-1\r\n", b"$2\r\n\r\n\r\n"]);
-        assert_eq!(elements(b"*2\r\n_\r\n$0\r\n\r\n").unwrap(), [&b"_\r\n"[..], b"$0\r\n\r\n"]);
+        assert_eq!(
+            split_array_elements(reply).unwrap(),
+            [&b"$1\r\na\r\n"[..], b"$-1\r\n", b"$2\r\n\r\n\r\n"]
+        );
+        assert_eq!(
+            split_array_elements(b"*2\r\n_\r\n$0\r\n\r\n").unwrap(),
+            [&b"_\r\n"[..], b"$0\r\n\r\n"]
+        );
         for wrong in [&b"*2\r\n$1\r\na\r\n"[..], b"*1\r\n$5\r\nab\r\n", b":1\r\n", b"*1\r\n"] {
-            assert_eq!(elements(wrong), None);
+            assert_eq!(split_array_elements(wrong), None);
         }
     }
 }

@@ -11,11 +11,11 @@ const HAS_DATABASE: u8 = 2;
 const HAS_CONDITION: u8 = 4;
 /// The message sent by [`unblock_forwarded_commands`]: a protocol version and a dedicated flag,
 /// with no requests.
-pub(super) const RECALL: &[u8] = &[2, 8];
+pub(super) const UNBLOCK_MESSAGE: &[u8] = &[2, 8];
 
 /// Whether it would be harmful to execute a request twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum RetryRisk {
+pub(crate) enum RetrySafety {
     /// The request only reads, so it is safe to retry.
     None,
     /// The request may write, so it must not be executed twice.
@@ -82,7 +82,7 @@ pub(crate) struct ForwardedRequests {
     database: Database,
     /// The client's user name, or `None` for this node's internal requests.
     user: Option<Box<[u8]>>,
-    pub(super) harm: RetryRisk,
+    pub(super) harm: RetrySafety,
     /// Number of reply lines to skip to reach the reply that the sender receives.
     pub(super) skipped: usize,
     condition: Option<CallPrecondition>,
@@ -90,7 +90,7 @@ pub(crate) struct ForwardedRequests {
 
 impl ForwardedRequests {
     /// Creates an internal request from this node, which runs with full permissions.
-    pub fn from_node(database: Database, harm: RetryRisk, requests: Vec<u8>) -> Self {
+    pub fn from_node(database: Database, harm: RetrySafety, requests: Vec<u8>) -> Self {
         ForwardedRequests {
             requests,
             protocol: Protocol::Two,
@@ -107,7 +107,7 @@ impl ForwardedRequests {
         user: &[u8],
         protocol: Protocol,
         database: Database,
-        harm: RetryRisk,
+        harm: RetrySafety,
         requests: Vec<u8>,
     ) -> Self {
         ForwardedRequests {
@@ -131,7 +131,7 @@ impl ForwardedRequests {
     }
 
     /// Prepends the `earlier` requests, each of which must have a single-line reply.
-    pub fn preceded_by(mut self, earlier: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Self {
+    pub fn prepend_requests(mut self, earlier: impl IntoIterator<Item = impl AsRef<[u8]>>) -> Self {
         let last = std::mem::take(&mut self.requests);
         for request in earlier {
             self.requests.extend_from_slice(request.as_ref());
@@ -146,8 +146,8 @@ impl ForwardedRequests {
         self,
         commands: impl IntoIterator<Item = impl AsRef<[u8]>>,
     ) -> Self {
-        let mut all = self.preceded_by(commands);
-        all.requests.splice(..0, cmd("MULTI").packed());
+        let mut all = self.prepend_requests(commands);
+        all.requests.splice(..0, cmd("MULTI").to_resp_bytes());
         all.skipped += 1;
         all
     }
@@ -167,7 +167,7 @@ pub(super) fn encode(forwarded: &ForwardedRequests) -> Vec<u8> {
     let flags = u8::from(user.is_some()) * HAS_USER
         + u8::from(has_database) * HAS_DATABASE
         + u8::from(condition.is_some()) * HAS_CONDITION;
-    let protocol = forwarded.protocol.number();
+    let protocol = forwarded.protocol.version_number();
     let mut body = vec![CLIENT_REQUESTS, protocol.unsigned_abs() as u8, flags];
     if has_database {
         body.extend_from_slice(&database.0.to_le_bytes());
@@ -223,7 +223,7 @@ mod tests {
             protocol: Protocol::Three,
             database: Database::FIRST,
             user: Some(b"ann"[..].into()),
-            harm: RetryRisk::Twice,
+            harm: RetrySafety::Twice,
             skipped: 0,
             condition: None,
         };

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 
 use aryavarth_keyspace::RequestOrigin;
-use aryavarth_keyspace::error::LONG_REPLY;
+use aryavarth_keyspace::error::REPLY_TOO_LONG;
 use aryavarth_resp::{ErrorKind, Protocol};
 use aryavarth_topology::ShardId;
 
 use super::client::forward;
-use super::replies::{elements, parse_tagged_integer};
-use super::requests::{ForwardedRequests, RetryRisk};
+use super::replies::{parse_tagged_integer, split_array_elements};
+use super::requests::{ForwardedRequests, RetrySafety};
 use crate::server::Server;
 
 const HALF: &[u8] =
@@ -42,7 +42,7 @@ pub(crate) async fn scatter_gather(
     protocol: Protocol,
 ) -> Vec<u8> {
     let keys = forwarded.iter().map(|(_, part)| part.places.len()).sum();
-    let writes = forwarded.iter().any(|(forwarded, _)| forwarded.harm == RetryRisk::Twice);
+    let writes = forwarded.iter().any(|(forwarded, _)| forwarded.harm == RetrySafety::Twice);
     let mut asked = tokio::task::JoinSet::new();
     for (forwarded, ShardKeyGroup { shard, places }) in forwarded {
         let server = Arc::clone(&server);
@@ -52,7 +52,7 @@ pub(crate) async fn scatter_gather(
     let mut values: Vec<Vec<u8>> = vec![null(protocol).to_vec(); keys];
     let mut refused = None;
     let mut done = 0;
-    let mut charge = server.data.start_memory_charge(RequestOrigin::Client);
+    let mut charge = server.data.new_memory_charge(RequestOrigin::Client);
     while let Some(answer) = asked.join_next().await {
         let Ok((reply, places)) = answer else { return GARBLED.to_vec() };
         if reply.first() == Some(&b'-') {
@@ -61,18 +61,19 @@ pub(crate) async fn scatter_gather(
             }
             // Keep waiting after an error, because the other nodes still execute their parts of the
             // write. An unknown outcome takes precedence over other errors.
-            if refused.is_none() || ErrorKind::of_reply(&reply) == Some(ErrorKind::OutcomeUnknown) {
+            if refused.is_none() || ErrorKind::from_reply(&reply) == Some(ErrorKind::OutcomeUnknown)
+            {
                 refused = Some(reply);
             }
             continue;
         }
         done += 1;
         if !charge.try_charge(reply.len()) {
-            return format!("-{LONG_REPLY}\r\n").into_bytes();
+            return format!("-{REPLY_TOO_LONG}\r\n").into_bytes();
         }
         let understood = match joining {
             ReplyAggregation::Sum => parse_tagged_integer(&reply, b':').map(|count| total += count),
-            ReplyAggregation::List => elements(&reply).map(|found| {
+            ReplyAggregation::List => split_array_elements(&reply).map(|found| {
                 for (place, value) in places.iter().zip(found) {
                     if let Some(slot) = values.get_mut(*place) {
                         *slot = value.to_vec();

@@ -68,22 +68,23 @@ impl ReplicationPosition {
 
     /// Returns the position of a replica that has deleted its dataset.
     pub fn for_empty_dataset() -> ReplicationPosition {
-        ReplicationPosition::new(&"0".repeat(40), 0).downgraded_to(OffsetAccuracy::Emptied)
+        ReplicationPosition::new(&"0".repeat(40), 0).with_max_accuracy(OffsetAccuracy::Emptied)
     }
 
     /// Returns this position with its accuracy lowered to `fit`, unless the accuracy is already
     /// worse.
-    pub fn downgraded_to(self, fit: OffsetAccuracy) -> ReplicationPosition {
+    pub fn with_max_accuracy(self, fit: OffsetAccuracy) -> ReplicationPosition {
         ReplicationPosition { fit: self.fit.max(fit), ..self }
     }
 
     /// Reads the persisted replication position, if there is one.
     pub fn read_stored(data: &Data) -> Option<ReplicationPosition> {
-        let (version, position) = data.read_bookkeeping(KEY, |entry| {
+        let (version, position) = data.read_bookkeeping_record(KEY, |entry| {
             (entry.version, str::from_utf8(entry.value).ok().and_then(ReplicationPosition::parse))
         })?;
-        let is_newest = version == data.last_version();
-        position.map(|it| if is_newest { it } else { it.downgraded_to(OffsetAccuracy::Diverged) })
+        let is_newest = version == data.last_sequence();
+        position
+            .map(|it| if is_newest { it } else { it.with_max_accuracy(OffsetAccuracy::Diverged) })
     }
 
     /// Returns whether `store` contains a replication position.
@@ -92,7 +93,7 @@ impl ReplicationPosition {
         ChangeStream::exists_in(store) && has_key().unwrap_or(false)
     }
 
-    /// Adds the position record to a batch. The [bookkeeping keyspace](Data::open_bookkeeping) must
+    /// Adds the position record to a batch. The [bookkeeping keyspace](Data::open_bookkeeping_keyspace) must
     /// already exist.
     pub fn add_to_batch(&self, batch: &mut WriteBatch) {
         batch.in_keyspace(CHANGES.number).set(KEY, self.text());
@@ -112,11 +113,11 @@ impl ReplicationPosition {
     /// Fails if the store is not accepting writes.
     pub fn remove(data: &Data) -> CommandResult {
         let mut batch = WriteBatch::new();
-        ReplicationPosition::add_removal(&mut batch);
+        ReplicationPosition::add_delete_to_batch(&mut batch);
         data.commit_bookkeeping(batch)
     }
 
-    pub fn add_removal(batch: &mut WriteBatch) {
+    pub fn add_delete_to_batch(batch: &mut WriteBatch) {
         batch.in_keyspace(CHANGES.number).remove(KEY);
     }
 

@@ -19,12 +19,14 @@ use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
 
-use aryavarth_diagnostics::known_files::{OUTDATED, mark_manifest, replace};
+use aryavarth_diagnostics::known_files::{
+    OUTDATED_MANIFEST_LINE, mark_manifest_outdated, write_atomically,
+};
 use aryavarth_os::files::create_private;
 use aryavarth_settings::{Config, Switch};
 
 use super::found::sync_directory;
-use super::own_files::{self, has_data, preserve_originals};
+use super::own_files::{self, back_up_original_files, has_data};
 
 const ANNOTATION: &str = "#aryavarth:";
 
@@ -92,11 +94,11 @@ impl<'c> AppendOnlyFiles<'c> {
     pub fn mark_outdated(&self) -> io::Result<()> {
         fs::create_dir_all(&self.folder)?;
         sync_directory(&self.folder)?;
-        mark_manifest(&self.manifest)?;
+        mark_manifest_outdated(&self.manifest)?;
         let single = &self.before_redis_7;
         if single.is_file() && has_data(single) {
-            preserve_originals(self.config, std::slice::from_ref(single))?;
-            replace(single, OUTDATED)?;
+            back_up_original_files(self.config, std::slice::from_ref(single))?;
+            write_atomically(single, OUTDATED_MANIFEST_LINE)?;
         }
         Ok(())
     }
@@ -123,7 +125,7 @@ pub(crate) struct PendingAofRewrite<'c> {
 
 impl PendingAofRewrite<'_> {
     /// Returns the path at which the caller must write and sync the base RDB file.
-    pub fn base(&self) -> &Path {
+    pub fn base_file_path(&self) -> &Path {
         &self.base
     }
 
@@ -137,9 +139,9 @@ impl PendingAofRewrite<'_> {
             |file: &PathBuf| has_data(file) && !own_files::was_written_by_this_store(config, file);
         if config.keep_replaced_data == Switch::Yes && old.iter().any(is_foreign) {
             let name = all.manifest.strip_prefix(&config.dir).map_err(io::Error::other)?;
-            replace(
-                &preserve_originals(config, &old)?.join(name),
-                &all.read_manifest()?.replace(OUTDATED, ""),
+            write_atomically(
+                &back_up_original_files(config, &old)?.join(name),
+                &all.read_manifest()?.replace(OUTDATED_MANIFEST_LINE, ""),
             )?;
         }
         // Never reuse a file number, because Redis would append to an existing file.
@@ -152,12 +154,12 @@ impl PendingAofRewrite<'_> {
         fs::rename(&self.later, all.folder.join(&later))?;
         sync_directory(&all.manifest)?;
         let lines = format!("file {base:?} seq {next} type b\nfile {later:?} seq {next} type i\n");
-        replace(&all.manifest, &lines)?;
+        write_atomically(&all.manifest, &lines)?;
         tracing::info!(folder = %all.folder.display(), "append-only files written");
         old.iter().try_for_each(fs::remove_file)?;
         sync_directory(&all.manifest)?;
         own_files::update_known_files(config, |known| {
-            known.forget_missing();
+            known.remove_missing_files();
             Ok(())
         })?;
         Ok((all.folder.join(base), length))
@@ -196,7 +198,7 @@ impl IncrementalAof {
 
 /// Returns whether all commands in a file were written by this program. A last chunk that a crash
 /// has truncated or zero-filled is tolerated.
-pub(super) fn was_appended_by_this_program(path: &Path) -> bool {
+pub(super) fn was_appended_by_aryavarth(path: &Path) -> bool {
     let walk = || -> io::Result<bool> {
         let mut file = BufReader::new(File::open(path)?);
         let mut line = Vec::new();
@@ -229,7 +231,7 @@ mod tests {
         (0..2).for_each(|_| appended.append(command).unwrap());
         let whole = fs::read(&path).unwrap();
         let is_own =
-            |bytes: &[u8]| fs::write(&path, bytes).is_ok() && was_appended_by_this_program(&path);
+            |bytes: &[u8]| fs::write(&path, bytes).is_ok() && was_appended_by_aryavarth(&path);
         for length in 0..=whole.len() {
             assert!(is_own(&whole[..length]), "{length}");
             assert!(is_own(&[&whole[..length], &[0; 99]].concat()), "{length}");

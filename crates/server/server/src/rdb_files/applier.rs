@@ -11,7 +11,7 @@ use aryavarth_resp::{Command, ErrorKind, Value, cmd};
 use aryavarth_topology::Database;
 use aryavarth_types::dump;
 use aryavarth_types::rdb::{self, RdbEntry, RdbItem, UnsupportedRdbData};
-use aryavarth_types::validity::{ValueDefect, format_key_for_message};
+use aryavarth_types::validity::{ValueValidationError, format_key_for_message};
 
 use super::own_connection::{LoopbackConnection, connect_to_self};
 
@@ -43,7 +43,7 @@ pub(crate) struct RejectedCommand {
 impl RejectedCommand {
     /// Returns whether the command would be rejected again if it were retried.
     pub fn is_permanent(&self) -> bool {
-        is_permanent_error(ErrorKind::of_cause(&self.error))
+        is_permanent_error(ErrorKind::from_root_cause(&self.error))
     }
 }
 
@@ -53,7 +53,7 @@ pub(crate) fn is_permanent_error(error: ErrorKind) -> bool {
 }
 
 /// A target to which batches of commands are applied.
-pub(crate) trait ApplyDestination {
+pub(crate) trait CommandSink {
     /// Sends a batch of commands. `offsets` gives the offset of each one in its file or stream.
     ///
     /// # Errors
@@ -73,7 +73,7 @@ struct ThisServer {
     sent: VecDeque<Vec<u64>>,
 }
 
-impl ApplyDestination for ThisServer {
+impl CommandSink for ThisServer {
     fn send(&mut self, batch: &[u8], offsets: Vec<u64>) -> io::Result<()> {
         self.sent.push_back(offsets);
         Ok(self.connection.send(batch)?)
@@ -92,7 +92,7 @@ impl ApplyDestination for ThisServer {
 }
 
 pub(crate) struct CommandApplier<'d> {
-    destination: Box<dyn ApplyDestination + 'd>,
+    destination: Box<dyn CommandSink + 'd>,
     batch: Vec<u8>,
     /// The source offset of each command in the batch.
     offsets: Vec<u64>,
@@ -104,16 +104,19 @@ impl<'d> CommandApplier<'d> {
     /// # Errors
     /// Fails if the process has too many open files.
     pub fn open(workers: &Workers) -> io::Result<CommandApplier<'d>> {
-        CommandApplier::open_in(workers, Database::FIRST)
+        CommandApplier::open_with_database(workers, Database::FIRST)
     }
 
     /// Like [`open`](CommandApplier::open), but starts with `database` selected.
-    pub fn open_in(workers: &Workers, database: Database) -> io::Result<CommandApplier<'d>> {
+    pub fn open_with_database(
+        workers: &Workers,
+        database: Database,
+    ) -> io::Result<CommandApplier<'d>> {
         let connection = connect_to_self(workers, database)?;
         Ok(CommandApplier::with_destination(ThisServer { connection, sent: VecDeque::new() }))
     }
 
-    pub fn with_destination(destination: impl ApplyDestination + 'd) -> CommandApplier<'d> {
+    pub fn with_destination(destination: impl CommandSink + 'd) -> CommandApplier<'d> {
         CommandApplier {
             destination: Box::new(destination),
             batch: Vec::new(),
@@ -122,7 +125,7 @@ impl<'d> CommandApplier<'d> {
     }
 
     pub fn add(&mut self, command: &Command, offset: u64) {
-        command.pack_into(&mut self.batch);
+        command.encode_into(&mut self.batch);
         self.offsets.push(offset);
     }
 
@@ -178,7 +181,7 @@ pub(crate) fn spool_file_factory(directory: PathBuf) -> impl Fn() -> io::Result<
 ///
 /// # Errors
 /// Returns a description of the problem if the item cannot be loaded.
-pub(crate) fn commands_for(item: RdbItem) -> Result<Vec<Command>, String> {
+pub(crate) fn rdb_item_to_commands(item: RdbItem) -> Result<Vec<Command>, String> {
     contain_panic("RDB value", || convert(item)).map_err(|_| "a value met a bug; see the log")?
 }
 
@@ -186,16 +189,18 @@ fn convert(item: RdbItem) -> Result<Vec<Command>, String> {
     let command = match item {
         RdbItem::More(piece) => return append(*piece),
         RdbItem::Database(number) => Ok(cmd("SELECT").number_arg(number)),
-        RdbItem::Library(code) => Ok(rdb::catalog_entry_from_library(code).command()),
+        RdbItem::Library(code) => Ok(rdb::catalog_entry_from_library(code).restore_command()),
         // Skip the empty collections saved by old Redis versions, as Redis itself does.
-        RdbItem::Entry(entry) if entry.value == rdb::RdbValue::Invalid(ValueDefect::Empty) => {
+        RdbItem::Entry(entry)
+            if entry.value == rdb::RdbValue::Invalid(ValueValidationError::Empty) =>
+        {
             return Ok(Vec::new());
         }
         RdbItem::Entry(entry) if matches!(entry.value, rdb::RdbValue::Commands(_)) => {
             return append(*entry);
         }
         RdbItem::Entry(entry) => restore(*entry),
-        RdbItem::Index(index) => super::indexes::command(&index),
+        RdbItem::Index(index) => super::indexes::create_index_command(&index),
         RdbItem::Unsupported(data @ UnsupportedRdbData::SearchIndexes { .. }) => {
             Err(format!("it has {data}; `aryavarth migrate` takes indexes from a running Redis"))
         }
@@ -280,13 +285,13 @@ mod tests {
         let file =
             [b"REDIS0012\xfc", &deadline[..], kind, b"\x01k", value, b"\xff", &[0; 8]].concat();
         let reader = || RdbReader::open(&file[..], value.len() * 3 / 4).unwrap();
-        assert!(commands_for(reader().read().unwrap().unwrap()).is_err());
-        let mut reader = reader().with_piecewise_reading(tempfile::tempfile);
+        assert!(rdb_item_to_commands(reader().read_item().unwrap().unwrap()).is_err());
+        let mut reader = reader().with_chunked_reading(tempfile::tempfile);
         let mut commands = Vec::new();
-        while let Some(item) = reader.read().unwrap() {
-            for command in commands_for(item).unwrap() {
+        while let Some(item) = reader.read_item().unwrap() {
+            for command in rdb_item_to_commands(item).unwrap() {
                 aryavarth_write_path::EncodedCommands::for_each_command(
-                    &command.packed(),
+                    &command.to_resp_bytes(),
                     |words, _| {
                         commands.push(words.iter().map(Vec::from).collect());
                     },

@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 use aryavarth::disk::OsDisk;
 use aryavarth::{Error, KvStore, Options, SEGMENTS, Sequence, StoreAccess};
 use aryavarth_diagnostics::known_files::{
-    FileRelation, KnownFiles, LIST_FILE_NAME, StoreOrigin, digest, fingerprint,
-    remove_handover_marker,
+    FileProvenance, KnownFiles, LIST_FILE_NAME, StoreOrigin, digest, fingerprint,
+    remove_export_complete_marker,
 };
 use aryavarth_diagnostics::rdb_header::RdbOriginHeader;
 use aryavarth_node::{DataDir, is_being_replaced};
@@ -24,10 +24,10 @@ use super::append_only::AppendOnlyFiles;
 use super::found::{DataFileChoice, LOAD_MARKER_FILE, files_to_load};
 use super::load::check_readable;
 use super::names::NODE_FILE;
-use super::outdated::outdated_path;
-use super::own_files::{self, files_with_data, read_handover_note};
+use super::outdated::outdated_rdb_path;
+use super::own_files::{self, files_with_data, read_saved_marker};
 use super::save::dump_path;
-use super::verdict::{RedisFilesState, Role, StartupVerdict, StoreState, decide};
+use super::verdict::{RedisFilesState, Role, StartupAction, StoreState, choose_startup_action};
 use super::{earlier_store, instances};
 
 /// Name of the file in which older builds, which predate [`KnownFiles`], recorded fingerprints of
@@ -51,20 +51,20 @@ enum Fate {
 /// # Errors
 /// Fails if the directory cannot be modified, or if the operator must choose which data to use. The
 /// message explains how.
-pub(crate) fn resolve(config: &Config, sources: &ConfigSources) -> io::Result<()> {
+pub(crate) fn reconcile_data_files(config: &Config, sources: &ConfigSources) -> io::Result<()> {
     let directory = &config.dir;
-    earlier_store::recover(directory)?;
+    earlier_store::recover_interrupted_load(directory)?;
     // An unreadable directory is reported later, when the store is opened. An interrupted load
     // simply starts over.
-    let Ok(present) = KvStore::folder(&OsDisk::new(), directory) else { return Ok(()) };
-    if directory.join(LOAD_MARKER_FILE).exists() || is_replaced_node(config) {
-        return remove_handover_marker(directory);
+    let Ok(present) = KvStore::find_store_folder(&OsDisk::new(), directory) else { return Ok(()) };
+    if directory.join(LOAD_MARKER_FILE).exists() || is_store_moved_aside(config) {
+        return remove_export_complete_marker(directory);
     }
     let was_node = directory.join(NODE_FILE).exists();
     let role = if was_node || config.cluster == Switch::Yes { Role::Node } else { Role::Single };
     let own = match was_node {
         true => present.clone(),
-        false => instances::find_own_store(config, sources, present.as_deref())?,
+        false => instances::find_matching_store(config, sources, present.as_deref())?,
     };
     let fate = match &own {
         Some(folder) => judge(config, sources, role, folder)?,
@@ -77,14 +77,14 @@ pub(crate) fn resolve(config: &Config, sources: &ConfigSources) -> io::Result<()
         instances::swap_stores(directory, present.as_deref(), own.as_deref())?;
     }
     if fate == Fate::Served {
-        return remove_handover_marker(directory);
+        return remove_export_complete_marker(directory);
     }
     let _lock = lock()?;
     if fate == Fate::Discarded {
         tracing::info!("the Redis files were replaced or removed: deleting the earlier store");
-        return earlier_store::discard(directory);
+        return earlier_store::delete_store(directory);
     }
-    earlier_store::move_aside(directory)?;
+    earlier_store::move_store_aside(directory)?;
     match files_to_load(config, sources, directory).is_ok_and(|files| files.is_empty()) {
         true => earlier_store::archive_previous_store(directory),
         false => Ok(()),
@@ -93,7 +93,7 @@ pub(crate) fn resolve(config: &Config, sources: &ConfigSources) -> io::Result<()
 
 /// Returns whether this cluster node's store has been moved aside, so that the node will fetch its
 /// data from its peers. Any Redis files in the directory then belong to the old store.
-pub(crate) fn is_replaced_node(config: &Config) -> bool {
+pub(crate) fn is_store_moved_aside(config: &Config) -> bool {
     config.cluster == Switch::Yes
         && !config.dir.join(LOAD_MARKER_FILE).exists()
         && is_being_replaced(&DataDir::new(&config.dir))
@@ -104,7 +104,7 @@ pub(crate) fn is_replaced_node(config: &Config) -> bool {
 fn judge(config: &Config, sources: &ConfigSources, role: Role, folder: &Path) -> io::Result<Fate> {
     let mut known = KnownFiles::read_from_folder(&config.dir, folder.to_owned())?;
     recognise(config, &mut known)?;
-    let saved = read_handover_note(&config.dir, folder, &known);
+    let saved = read_saved_marker(&config.dir, folder, &known);
     let mut inspection = Inspection { config, sources, role, folder, known, saved, facts: None };
     let (files, paths) = inspection.files()?;
     if files == RedisFilesState::Unchanged {
@@ -113,8 +113,8 @@ fn judge(config: &Config, sources: &ConfigSources, role: Role, folder: &Path) ->
     let names: Vec<String> = paths.iter().map(|file| file.display().to_string()).collect();
     let names = names.join(", ");
     let advice = || advice_after_failed_save(config);
-    match decide(files, role, inspection.store()?) {
-        StartupVerdict::Continue => {
+    match choose_startup_action(files, role, inspection.store()?) {
+        StartupAction::Continue => {
             tracing::info!(
                 files = names,
                 "the Redis files have changed: continuing with the existing store"
@@ -123,7 +123,7 @@ fn judge(config: &Config, sources: &ConfigSources, role: Role, folder: &Path) ->
         }
         // The folder of a converted KVS1 store cannot be moved, because it may also contain other
         // programs' logs.
-        StartupVerdict::Load if instances::can_move(folder) => {
+        StartupAction::Load if instances::can_move_store(folder) => {
             if inspection.has_no_own_data()? {
                 return Ok(Fate::Discarded);
             }
@@ -139,7 +139,7 @@ fn judge(config: &Config, sources: &ConfigSources, role: Role, folder: &Path) ->
 /// may not have intended to replace the data.
 fn check_last_save(config: &Config, changed: &[PathBuf]) -> Result<(), String> {
     let dump = dump_path(config);
-    let outdated = outdated_path(config);
+    let outdated = outdated_rdb_path(config);
     if !outdated.is_file() || !changed.contains(&dump) {
         return Ok(());
     }
@@ -155,13 +155,13 @@ fn check_last_save(config: &Config, changed: &[PathBuf]) -> Result<(), String> {
 
 /// Returns extra advice for the startup error if the RDB file was set aside after a failed save.
 fn advice_after_failed_save(config: &Config) -> String {
-    if !outdated_path(config).is_file() {
+    if !outdated_rdb_path(config).is_file() {
         return String::new();
     }
     format!(
         ". If the last save failed for lack of space, a file that was copied here since may be \
          incomplete. {}",
-        earlier_store::describe_space(&config.dir)
+        earlier_store::describe_disk_space(&config.dir)
     )
 }
 
@@ -197,14 +197,14 @@ fn refusal(files: RedisFilesState, role: Role, names: &str, folder: &Path) -> St
 /// previous server process.
 fn recognise(config: &Config, known: &mut KnownFiles) -> io::Result<()> {
     for file in files_with_data(config) {
-        if known.relation(&file).is_none() {
-            known.follow_rename(&file);
+        if known.provenance(&file).is_none() {
+            known.detect_rename(&file);
         }
     }
     // Check whether the RDB file was renamed as outdated, because the volume may have been too full
     // to record the rename.
-    known.follow_rename(&outdated_path(config));
-    known.record_if_recently_sent(&dump_path(config))
+    known.detect_rename(&outdated_rdb_path(config));
+    known.record_recent_download(&dump_path(config))
 }
 
 /// Returns whether a file is of the kind that the `appendonly` setting selects.
@@ -257,11 +257,11 @@ impl Inspection<'_> {
                 changed.push(file.clone());
             }
         }
-        let names = instances::names(config);
+        let names = instances::configured_file_names(config);
         let removed = match choice {
             DataFileChoice::Open => None,
             DataFileChoice::AppendOnly if append_only.exists() => None,
-            DataFileChoice::AppendOnly if self.known.names().last() == Some(&names) => {
+            DataFileChoice::AppendOnly if self.known.file_names().last() == Some(&names) => {
                 Some(append_only.manifest().to_owned())
             }
             // Without `appendonly`, the previous server left its data in the RDB file.
@@ -288,8 +288,10 @@ impl Inspection<'_> {
     fn file(&mut self, file: &Path, choice: DataFileChoice) -> io::Result<RedisFilesState> {
         let content = fingerprint(file)?;
         let was_passed_over = choice != DataFileChoice::Open && self.role == Role::Single;
-        match self.known.relation(file) {
-            Some(FileRelation::Ignored) if was_passed_over => return Ok(RedisFilesState::Unclear),
+        match self.known.provenance(file) {
+            Some(FileProvenance::Ignored) if was_passed_over => {
+                return Ok(RedisFilesState::Unclear);
+            }
             // This file was saved at shutdown, so it holds the same data as the store.
             Some(_) if self.saved.as_ref() == Some(&content) => {
                 return Ok(RedisFilesState::Unchanged);
@@ -323,7 +325,7 @@ impl Inspection<'_> {
     }
 
     fn store(&mut self) -> io::Result<StoreState> {
-        Ok(match (self.saved.is_some(), self.known.is_at_recorded_location()) {
+        Ok(match (self.saved.is_some(), self.known.is_in_original_location()) {
             (true, true) => StoreState::Saved,
             (true, false) => StoreState::SavedCopy,
             _ if self.role == Role::Single && self.has_no_own_data()? => StoreState::Empty,
@@ -377,7 +379,7 @@ impl Inspection<'_> {
     /// another server, or if it is unreadable, as is often the case when a backup is being
     /// restored.
     fn facts(&mut self) -> io::Result<Option<StoreProperties>> {
-        if self.facts.is_none() && !instances::is_parked_store(self.folder) {
+        if self.facts.is_none() && !instances::is_inactive_store(self.folder) {
             let options = Options::default().access(StoreAccess::ReadOnly);
             self.facts = Some(match KvStore::open_with(&self.config.dir, options) {
                 Err(error @ Error::Locked { .. }) => return Err(io::Error::other(error)),
@@ -406,10 +408,10 @@ pub(super) fn record_known_files(config: &Config, sources: &ConfigSources, loade
     let mut is_earlier_state = false;
     let noted = own_files::update_known_files(config, |known| {
         recognise(config, known)?;
-        known.forget_transfer();
+        known.clear_rdb_transfer();
         known.retain_only(&files);
         for file in &files {
-            if !is_chosen(file) && known.relation(file).is_none() {
+            if !is_chosen(file) && known.provenance(file).is_none() {
                 let file = file.display();
                 tracing::warn!(%file, "file not loaded: `appendonly` selects the other persistence format");
             }
@@ -417,7 +419,7 @@ pub(super) fn record_known_files(config: &Config, sources: &ConfigSources, loade
             let is_superseded = is_chosen(file) || is_open;
             known.record_file(
                 file,
-                if is_superseded { FileRelation::Superseded } else { FileRelation::Ignored },
+                if is_superseded { FileProvenance::Superseded } else { FileProvenance::Ignored },
             )?;
         }
         known.refresh();

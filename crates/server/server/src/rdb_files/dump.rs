@@ -14,7 +14,7 @@ use aryavarth_types::catalog;
 use aryavarth_types::dump::{ALL_SLOTS, DumpReader, DumpedKey};
 use aryavarth_types::rdb::{Format, RdbWriter};
 use aryavarth_types::types::is_module;
-use aryavarth_write_path::{Locked, QueueIds};
+use aryavarth_write_path::{LockedKeySet, QueueIds};
 
 use super::store_copy::{StoreCopy, corresponding_keyspace};
 use crate::server::Server;
@@ -33,13 +33,13 @@ pub(crate) struct Dump {
     pub sequence: Sequence,
     /// The header that identifies the store and its state in the RDB file.
     pub header: RdbOriginHeader,
-    /// The copy of the store that is read with [`DumpBasis::Copy`].
+    /// The copy of the store that is read with [`DumpSource::Copy`].
     copy: Option<KvStore>,
 }
 
 /// The source from which a dump reads its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum DumpBasis {
+pub(crate) enum DumpSource {
     /// A snapshot, which is free to create but is invalidated if it lives too long or too much is
     /// written concurrently.
     Snapshot,
@@ -85,7 +85,7 @@ impl Dump {
         observe: impl FnOnce() -> T,
     ) -> io::Result<(Dump, T)> {
         let take = || {
-            let _lock = WriteLock::acquire(&server.data, queue_ids, Locked::All)?;
+            let _lock = WriteLock::acquire(&server.data, queue_ids, LockedKeySet::All)?;
             if server.loading.is_active() {
                 return Err(LOADING);
             }
@@ -94,7 +94,7 @@ impl Dump {
             let observed = observe();
             let keyspace =
                 |database| (database, server.data.databases().keyspace(database).clone());
-            let sequence = server.data.last_version();
+            let sequence = server.data.last_sequence();
             let dump = Dump {
                 sequence,
                 header: RdbOriginHeader::new(server.data.store_id(), sequence),
@@ -108,19 +108,19 @@ impl Dump {
         take().map_err(|error| io::Error::other(error.to_string()))
     }
 
-    /// Like [`begin`](Dump::begin), but with a choice of basis. With [`DumpBasis::Copy`], writes
+    /// Like [`begin`](Dump::begin), but with a choice of basis. With [`DumpSource::Copy`], writes
     /// are also blocked while the store's files are hard-linked.
-    pub fn begin_with_basis<T>(
+    pub fn begin_with_source<T>(
         server: &Server,
         queue_ids: QueueIds,
-        basis: DumpBasis,
+        basis: DumpSource,
         observe: impl FnOnce() -> T,
     ) -> io::Result<(Dump, T)> {
-        if basis == DumpBasis::Snapshot {
+        if basis == DumpSource::Snapshot {
             return Dump::begin(server, queue_ids, observe);
         }
         let copy = StoreCopy::reserve(&server.data);
-        let link = || (observe(), copy.link(&server.data));
+        let link = || (observe(), copy.hard_link_files(&server.data));
         let (mut dump, (observed, linked)) = Dump::begin(server, queue_ids, link)?;
         linked.map_err(io::Error::other)?;
         let copy = copy.open()?;
@@ -169,7 +169,7 @@ impl Dump {
             proceed()?;
             let entry = entry?;
             survey.field_deadlines += self.reader.count_field_deadlines(&entry)?;
-            survey.producers += u64::from(self.reader.has_producers(&entry)?);
+            survey.producers += u64::from(self.reader.has_idempotent_producers(&entry)?);
             survey.module_values += u64::from(is_module(entry.tag));
         }
         Ok(survey)
@@ -193,14 +193,17 @@ impl Dump {
                 // Omit empty databases, because the server that loads the file may be configured
                 // with fewer.
                 if number == 0 {
-                    writer.begin_database(database.0.into(), self.reader.count(keyspace)?)?;
+                    writer.begin_database(
+                        database.0.into(),
+                        self.reader.approximate_key_count(keyspace)?,
+                    )?;
                 }
                 writer.key(&key?)?;
                 keys += 1;
             }
         }
-        let lost_field_deadlines = writer.lost_field_deadlines();
-        let lost_producers = writer.lost_producers();
+        let lost_field_deadlines = writer.dropped_field_expiry_count();
+        let lost_producers = writer.dropped_producer_state_count();
         writer.finish()?;
         Ok(RdbWriteSummary { keys, lost_field_deadlines, lost_producers })
     }

@@ -21,7 +21,7 @@ use std::path::{Path, PathBuf};
 
 use aryavarth::SEGMENTS;
 use aryavarth_base::clock;
-use aryavarth_diagnostics::known_files::remove_handover_marker;
+use aryavarth_diagnostics::known_files::remove_export_complete_marker;
 
 use super::found::{LOAD_MARKER_FILE, LoadMarker, sync_directory};
 use super::{instances, space};
@@ -75,7 +75,7 @@ pub(super) fn check_disk_space(directory: &Path, store: &Path, needed: u64) -> i
 
 /// Describes the free space, and the preserved stores that could be deleted, for use in an error
 /// message.
-pub(super) fn describe_space(directory: &Path) -> String {
+pub(super) fn describe_disk_space(directory: &Path) -> String {
     let free =
         format!("The volume has {} free", space::format_mebibytes(space::free_space(directory)));
     match kept_stores(directory).unwrap_or_default().as_slice() {
@@ -90,8 +90,8 @@ fn removal_command(folders: &[PathBuf]) -> String {
 }
 
 /// Deletes the store. Its data must either exist elsewhere or be unwanted by the operator.
-pub(super) fn discard(directory: &Path) -> io::Result<()> {
-    remove_handover_marker(directory)?;
+pub(super) fn delete_store(directory: &Path) -> io::Result<()> {
+    remove_export_complete_marker(directory)?;
     rename(directory, SEGMENTS, DISCARDED_FOLDER)?;
     remove_discarded(directory)
 }
@@ -103,7 +103,7 @@ fn remove_discarded(directory: &Path) -> io::Result<()> {
     }
 }
 
-pub(super) fn move_aside(directory: &Path) -> io::Result<()> {
+pub(super) fn move_store_aside(directory: &Path) -> io::Result<()> {
     rename(directory, SEGMENTS, DURING_LOAD_FOLDER)
 }
 
@@ -122,8 +122,8 @@ pub(super) fn archive_previous_store(directory: &Path) -> io::Result<()> {
     if !directory.join(DURING_LOAD_FOLDER).exists() {
         return Ok(());
     }
-    remove_handover_marker(directory)?;
-    let kept = format!("{KEPT_STORE_PREFIX}{}", clock::wall().as_millis());
+    remove_export_complete_marker(directory)?;
+    let kept = format!("{KEPT_STORE_PREFIX}{}", clock::wall_clock_now().as_millis());
     rename(directory, DURING_LOAD_FOLDER, &kept)?;
     tracing::warn!(
         kept,
@@ -135,14 +135,14 @@ pub(super) fn archive_previous_store(directory: &Path) -> io::Result<()> {
 }
 
 /// Rolls back a load, or completes a deletion, that an earlier startup left unfinished.
-pub(super) fn recover(directory: &Path) -> io::Result<()> {
+pub(super) fn recover_interrupted_load(directory: &Path) -> io::Result<()> {
     if directory.join(DISCARDED_FOLDER).exists() {
         remove_discarded(directory)?;
     }
     let mark = directory.join(LOAD_MARKER_FILE);
     let is_aside = directory.join(DURING_LOAD_FOLDER).exists();
     // The interrupted load may belong to another server that shares this directory.
-    if mark.exists() && (is_aside || instances::has_parked_stores(directory)) {
+    if mark.exists() && (is_aside || instances::has_inactive_stores(directory)) {
         let left = LoadMarker::lock_existing(&mark).map_err(io::Error::other)?;
         left.map_or(Ok(()), |mark| mark.roll_back_load()).map_err(io::Error::other)
     } else if !is_aside {

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use aryavarth::disk::OsDisk;
 use aryavarth::{KvStore, SEGMENTS};
-use aryavarth_diagnostics::known_files::OUTDATED;
+use aryavarth_diagnostics::known_files::OUTDATED_MANIFEST_LINE;
 use aryavarth_settings::{Config, ConfigSources, Switch};
 use aryavarth_types::append_only::manifest_file_names;
 use rustix::fs::{FlockOperation, flock};
@@ -39,7 +39,7 @@ pub(crate) enum DataFileChoice {
 
 impl DataFileChoice {
     pub fn from_config(config: &Config, sources: &ConfigSources) -> DataFileChoice {
-        match config.explicit_appendonly() {
+        match config.configured_appendonly() {
             Some(Switch::Yes) => DataFileChoice::AppendOnly,
             None if sources.redis.is_none() => DataFileChoice::Open,
             _ => DataFileChoice::Rdb,
@@ -48,12 +48,12 @@ impl DataFileChoice {
 }
 
 /// The Redis data files to load, in order, together with the load marker.
-pub(crate) struct FoundRedisFiles {
+pub(crate) struct RedisFilesToLoad {
     pub files: Vec<PathBuf>,
     pub mark: LoadMarker,
 }
 
-impl FoundRedisFiles {
+impl RedisFilesToLoad {
     /// Returns the total size of the files in bytes.
     pub fn total_bytes(&self) -> u64 {
         self.files.iter().filter_map(|path| fs::metadata(path).ok()).map(|file| file.len()).sum()
@@ -70,7 +70,7 @@ pub(crate) struct LoadMarker {
 
 impl LoadMarker {
     /// Creates the marker file, or takes over the one left by an interrupted load.
-    pub(super) fn set(path: &Path) -> Result<LoadMarker, LoadError> {
+    pub(super) fn create(path: &Path) -> Result<LoadMarker, LoadError> {
         let failed = |source| LoadError::Io { path: path.to_owned(), source };
         let options =
             File::options().create(true).truncate(false).read(true).write(true).open(path);
@@ -139,18 +139,18 @@ impl LoadMarker {
 ///
 /// # Errors
 /// Returns a [`LoadError`] if the files or the marker cannot be used.
-pub(crate) fn find(
+pub(crate) fn find_redis_files(
     config: &Config,
     sources: &ConfigSources,
     directory: &Path,
-) -> Result<Option<FoundRedisFiles>, LoadError> {
+) -> Result<Option<RedisFilesToLoad>, LoadError> {
     let mark_path = directory.join(LOAD_MARKER_FILE);
     let failed = |path: &Path, source| LoadError::Io { path: path.to_owned(), source };
     let mark = LoadMarker::lock_existing(&mark_path)?;
     if mark.is_some() {
         tracing::warn!("an earlier load of Redis data was interrupted: starting over");
         remove_store(directory)?;
-    } else if !matches!(KvStore::folder(&OsDisk::new(), directory), Ok(None)) {
+    } else if !matches!(KvStore::find_store_folder(&OsDisk::new(), directory), Ok(None)) {
         // If the directory is unreadable, the error is reported when the store is opened.
         return Ok(None);
     }
@@ -160,8 +160,10 @@ pub(crate) fn find(
             mark.clear().map(|()| None).map_err(|source| failed(&mark_path, source))
         }
         (true, None) => Ok(None),
-        (false, Some(mark)) => Ok(Some(FoundRedisFiles { files, mark })),
-        (false, None) => Ok(Some(FoundRedisFiles { files, mark: LoadMarker::set(&mark_path)? })),
+        (false, Some(mark)) => Ok(Some(RedisFilesToLoad { files, mark })),
+        (false, None) => {
+            Ok(Some(RedisFilesToLoad { files, mark: LoadMarker::create(&mark_path)? }))
+        }
     }
 }
 
@@ -180,11 +182,12 @@ pub(super) fn files_to_load(
     // Unlike Redis, which would start empty, fall back to the other kind of data file if the
     // configured kind is missing. Do not fall back if other servers share the directory, because
     // one of them may have written the append-only files with `BGREWRITEAOF`.
-    if choice == DataFileChoice::Rdb && instances::has_parked_stores(&config.dir) {
+    if choice == DataFileChoice::Rdb && instances::has_inactive_stores(&config.dir) {
         return Ok(Vec::new());
     }
     let append_only = append_only(config, directory)?;
-    let is_taken = choice == DataFileChoice::AppendOnly && instances::is_rdb_file_taken(config);
+    let is_taken =
+        choice == DataFileChoice::AppendOnly && instances::is_rdb_used_by_other_server(config);
     // Prefer the RDB file if Redis has run without `appendonly` since this server shut down.
     let is_newer = choice == DataFileChoice::Open
         && was_written_by_redis(&rdb_file)
@@ -196,7 +199,7 @@ pub(super) fn files_to_load(
 /// Deletes the store created by an interrupted load, leaving other programs' files alone.
 fn remove_store(directory: &Path) -> Result<(), LoadError> {
     let failed = |source| LoadError::Io { path: directory.join(SEGMENTS), source };
-    match KvStore::folder(&OsDisk::new(), directory) {
+    match KvStore::find_store_folder(&OsDisk::new(), directory) {
         // A load always creates its store in `segments`, whereas an older store may be in another
         // folder.
         Ok(Some(folder)) if folder.ends_with(SEGMENTS) => {
@@ -213,7 +216,9 @@ fn append_only(config: &Config, directory: &Path) -> Result<Vec<PathBuf>, LoadEr
     let name = config.appendfilename.as_str();
     let manifest = folder.join(format!("{name}.manifest"));
     match fs::read_to_string(&manifest) {
-        Ok(text) if text.starts_with(OUTDATED) => Err(LoadError::Outdated { path: manifest }),
+        Ok(text) if text.starts_with(OUTDATED_MANIFEST_LINE) => {
+            Err(LoadError::Outdated { path: manifest })
+        }
         Ok(text) => {
             let names = manifest_file_names(&text);
             let names = names.ok_or_else(|| LoadError::Manifest { path: manifest.clone() })?;

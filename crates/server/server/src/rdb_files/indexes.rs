@@ -1,18 +1,20 @@
 //! Creates and drops search indexes while loading Redis files or applying a replication stream.
 
-use aryavarth_indexer::Definition;
+use aryavarth_indexer::IndexDefinition;
 use aryavarth_keyspace::error::CommandError;
 use aryavarth_resp::Command;
-use aryavarth_types::catalog::{IfExists, IndexEntry};
+use aryavarth_types::catalog::{ConflictPolicy, IndexEntry};
 use aryavarth_write_path::EncodedCommands;
 
 use crate::server::Server;
 
 /// Returns the command that creates an index. The definition is validated here because the server's
 /// error reply would not name the index.
-pub(super) fn command(index: &IndexEntry) -> Result<Command, String> {
+pub(super) fn create_index_command(index: &IndexEntry) -> Result<Command, String> {
     let named = |why| format!("the search index \"{}\": {why}", index.name.escape_ascii());
-    Definition::from_entry(index).map(|_| index.command(IfExists::Replace)).map_err(named)
+    IndexDefinition::from_entry(index)
+        .map(|_| index.restore_command(ConflictPolicy::Replace))
+        .map_err(named)
 }
 
 /// Detects the flushes that drop search indexes. In Redis, flushing any database drops all indexes

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 
 use aryavarth::SEGMENTS;
 use aryavarth_diagnostics::known_files::{
-    FileNames, FileRelation, HANDOVER_MARKER, KnownFiles, LIST_FILE_NAME,
+    FileNames, FileProvenance, HANDOVER_MARKER, KnownFiles, LIST_FILE_NAME,
 };
 use aryavarth_settings::{Config, ConfigSources, Switch};
 
@@ -27,8 +27,8 @@ use super::save::dump_path;
 
 pub(super) const PARKED_STORE_PREFIX: &str = "segments-waiting-";
 
-pub(super) fn names(config: &Config) -> FileNames {
-    let is_on = config.explicit_appendonly() == Some(Switch::Yes);
+pub(super) fn configured_file_names(config: &Config) -> FileNames {
+    let is_on = config.configured_appendonly() == Some(Switch::Yes);
     let rdb = config.dbfilename.as_str().to_owned();
     FileNames { rdb, append_only: is_on.then(|| append_only_name(config)) }
 }
@@ -40,8 +40,8 @@ fn append_only_name(config: &Config) -> String {
 /// Returns whether a store's last server used the same file names that Redis would load under
 /// `config`.
 fn has_same_names(config: &Config, known: &KnownFiles) -> bool {
-    let now = names(config);
-    known.names().iter().any(|then| match (&then.append_only, &now.append_only) {
+    let now = configured_file_names(config);
+    known.file_names().iter().any(|then| match (&then.append_only, &now.append_only) {
         (Some(then), Some(now)) => then == now,
         _ => then.rdb == now.rdb,
     })
@@ -53,7 +53,7 @@ fn has_renamed_file(config: &Config, sources: &ConfigSources, known: &mut KnownF
     let files = files_to_load(config, sources, &config.dir);
     let files = files.unwrap_or_else(|_| files_with_data(config));
     let is_own = |file: &PathBuf| {
-        known.follow_rename(file) && known.relation(file) != Some(FileRelation::Ignored)
+        known.detect_rename(file) && known.provenance(file) != Some(FileProvenance::Ignored)
     };
     files.iter().any(is_own)
 }
@@ -64,7 +64,7 @@ fn has_renamed_file(config: &Config, sources: &ConfigSources, known: &mut KnownF
 /// # Errors
 /// Fails if no store matches but the operator may merely have changed a file name, and so would not
 /// expect the server to start empty.
-pub(super) fn find_own_store(
+pub(super) fn find_matching_store(
     config: &Config,
     sources: &ConfigSources,
     present: Option<&Path>,
@@ -79,7 +79,7 @@ pub(super) fn find_own_store(
     let own = own.map(|index| stores[index].0.clone());
     let Some(present) = present.filter(|it| Some(*it) != own.as_deref()) else { return Ok(own) };
     let known = &stores[0].1;
-    let Some(then) = known.names().last() else {
+    let Some(then) = known.file_names().last() else {
         return Ok(own.or_else(|| Some(present.to_owned())));
     };
     let is_new_server = DataFileChoice::from_config(config, sources) != DataFileChoice::Open
@@ -87,7 +87,7 @@ pub(super) fn find_own_store(
     // A new cluster node must not displace an existing store, because it would never release the
     // directory again.
     let is_meant = own.is_some() || is_new_server && config.cluster == Switch::No;
-    if is_meant && can_move(present) {
+    if is_meant && can_move_store(present) {
         return Ok(own);
     }
     Err(io::Error::other(format!(
@@ -102,32 +102,33 @@ pub(super) fn find_own_store(
 /// Returns the inactive stores of other servers that share this directory.
 fn waiting(directory: &Path) -> impl Iterator<Item = (PathBuf, KnownFiles)> {
     let entries = fs::read_dir(directory).into_iter().flatten().flatten();
-    let folders = entries.map(|entry| entry.path()).filter(|path| is_parked_store(path));
+    let folders = entries.map(|entry| entry.path()).filter(|path| is_inactive_store(path));
     folders
         .filter_map(move |it| Some((it.clone(), KnownFiles::read_from_folder(directory, it).ok()?)))
 }
 
-pub(super) fn has_parked_stores(directory: &Path) -> bool {
+pub(super) fn has_inactive_stores(directory: &Path) -> bool {
     waiting(directory).next().is_some()
 }
 
-pub(super) fn is_parked_store(folder: &Path) -> bool {
+pub(super) fn is_inactive_store(folder: &Path) -> bool {
     folder.file_name().is_some_and(|name| name.to_string_lossy().starts_with(PARKED_STORE_PREFIX))
 }
 
-pub(super) fn can_move(folder: &Path) -> bool {
-    folder.ends_with(SEGMENTS) || is_parked_store(folder)
+pub(super) fn can_move_store(folder: &Path) -> bool {
+    folder.ends_with(SEGMENTS) || is_inactive_store(folder)
 }
 
 /// Returns whether the configured append-only files belong to another server that shares this
 /// directory.
-pub(super) fn is_append_only_taken(config: &Config) -> bool {
+pub(super) fn is_aof_used_by_other_server(config: &Config) -> bool {
     let name = Some(append_only_name(config));
-    waiting(&config.dir).any(|(_, known)| known.names().iter().any(|it| it.append_only == name))
+    waiting(&config.dir)
+        .any(|(_, known)| known.file_names().iter().any(|it| it.append_only == name))
 }
 
 /// Returns whether the configured RDB file belongs to another server that shares this directory.
-pub(super) fn is_rdb_file_taken(config: &Config) -> bool {
+pub(super) fn is_rdb_used_by_other_server(config: &Config) -> bool {
     waiting(&config.dir).any(|(_, known)| known.has_entry_for_path(&dump_path(config)))
 }
 

@@ -21,8 +21,8 @@ use aryavarth_settings::{Config, Switch};
 use aryavarth_types::append_only::{AofCommandReader, AofReadError};
 use aryavarth_types::rdb::{RdbError, RdbItem, RdbReader, is_rdb_file};
 
-use super::applier::{CommandApplier, commands_for, spool_file_factory};
-use super::found::FoundRedisFiles;
+use super::applier::{CommandApplier, rdb_item_to_commands, spool_file_factory};
+use super::found::RedisFilesToLoad;
 use super::indexes::{IndexFlushDetector, drop_indexes_except};
 use super::recent_keys::RecentKeys;
 use super::save::{check_running, dump_path};
@@ -82,7 +82,7 @@ fn ways_out(error: &RdbError) -> &'static str {
 /// Returns advice for a rejected command. Skipping is not suggested if the store is out of space,
 /// because it would not help.
 fn after_refusal(error: &str) -> &'static str {
-    match ErrorKind::of_cause(error) {
+    match ErrorKind::from_root_cause(error) {
         ErrorKind::DiskFull => {
             "enlarge the volume, or remove what earlier loads have kept: the folders \
              `segments-before-redis-*` and `redis-originals`. If the files replace a store that you no \
@@ -98,13 +98,13 @@ fn after_refusal(error: &str) -> &'static str {
 ///
 /// # Errors
 /// Returns a [`LoadError`] if loading fails, after which the server must shut down.
-pub(crate) fn load(server: &Arc<Server>, found: &FoundRedisFiles) -> Result<(), LoadError> {
+pub(crate) fn load(server: &Arc<Server>, found: &RedisFilesToLoad) -> Result<(), LoadError> {
     // Ignore errors here, because the load itself reports an unreadable file.
     let content = digest_cancellable(&found.files, || check_running(&server.data)).ok();
     read_files(server, &found.files)?;
     server.data.sync().map_err(|error| wrong(found.mark.path(), io::Error::other(error)))?;
     let config = server.config.snapshot();
-    let sequence = server.data.last_version();
+    let sequence = server.data.last_sequence();
     super::divergence::record_known_files(&config, server.config.sources(), &found.files);
     // If the origin cannot be recorded, the next load preserves the store, which is always safe.
     let _ = own_files::update_known_files(&config, |known| {
@@ -112,7 +112,7 @@ pub(crate) fn load(server: &Arc<Server>, found: &FoundRedisFiles) -> Result<(), 
         Ok(())
     });
     if found.files == [dump_path(&config)] {
-        server.checkpoints.set_saved(sequence, 0);
+        server.checkpoints.mark_saved_up_to(sequence, 0);
     }
     // Remove the marker before clients can write. Otherwise the next startup would discard their
     // writes.
@@ -139,10 +139,10 @@ pub(super) fn check_readable(config: &Config, files: &[PathBuf]) -> Result<(), L
         let failed = |error| LoadError::Rdb { path: path.clone(), error };
         let mut reader = RdbReader::open_aof_base(file, MAX_VALUE_LENGTH)
             .map_err(failed)?
-            .with_memory_limit(memory_for_input())
-            .with_piecewise_reading(spool_file_factory(config.dir.clone()));
+            .with_memory_limit(input_memory_limit())
+            .with_chunked_reading(spool_file_factory(config.dir.clone()));
         loop {
-            match reader.read() {
+            match reader.read_item() {
                 Ok(Some(_)) => {}
                 Ok(None) => break,
                 Err(RdbError::Checksum { .. }) if config.skip_unreadable == Switch::Yes => break,
@@ -156,7 +156,7 @@ pub(super) fn check_readable(config: &Config, files: &[PathBuf]) -> Result<(), L
 /// Writes the keys of the files to the store. Returns the number of skipped items.
 pub(super) fn read_files(server: &Arc<Server>, files: &[PathBuf]) -> Result<u64, LoadError> {
     // Nothing expires during the load: a later command may extend a lifetime, or depend on the key.
-    server.data.expiry_clock().unset();
+    server.data.expiry_clock().stop();
     let directory = server.spool_directory();
     let applier =
         CommandApplier::open(&server.workers).map_err(|source| wrong(&directory, source))?;
@@ -168,7 +168,7 @@ pub(super) fn read_files(server: &Arc<Server>, files: &[PathBuf]) -> Result<u64,
         keys: RecentKeys::default(),
         path: PathBuf::new(),
         before: 0,
-        reported: clock::monotonic().as_secs(),
+        reported: clock::monotonic_now().as_secs(),
         skips: server.config.snapshot().skip_unreadable == Switch::Yes,
         skipped: 0,
         must_be_rdb: false,
@@ -201,8 +201,8 @@ fn wrong(path: &Path, source: io::Error) -> LoadError {
 
 /// Appends to `reason` the number of further items in the RDB file that cannot be loaded either.
 fn with_others(reason: String, mut reader: RdbReader<impl BufRead>) -> String {
-    let items = std::iter::from_fn(|| reader.read().ok().flatten());
-    match items.map(commands_for).filter(Result::is_err).count() {
+    let items = std::iter::from_fn(|| reader.read_item().ok().flatten());
+    match items.map(rdb_item_to_commands).filter(Result::is_err).count() {
         0 => reason,
         others => format!("{reason}; further keys or data that cannot be kept: {others}"),
     }
@@ -259,12 +259,12 @@ impl Loader<'_> {
         let failed = |error| LoadError::Rdb { path: path.clone(), error };
         let mut reader = RdbReader::open_aof_base(file, MAX_VALUE_LENGTH)
             .map_err(failed)?
-            .with_memory_limit(memory_for_input())
-            .with_piecewise_reading(spool_file_factory(self.directory.clone()));
+            .with_memory_limit(input_memory_limit())
+            .with_chunked_reading(spool_file_factory(self.directory.clone()));
         let mut offset = reader.offset();
         loop {
             let before = reader.offset();
-            let read = reader.read();
+            let read = reader.read_item();
             // Only update the offset if the reader has consumed input. An item that was already
             // buffered would otherwise be given the next key's offset.
             if reader.offset() > before {
@@ -276,7 +276,7 @@ impl Loader<'_> {
             }
             match read {
                 Ok(None) => break,
-                Ok(Some(item)) => match commands_for(item) {
+                Ok(Some(item)) => match rdb_item_to_commands(item) {
                     Ok(commands) => commands.iter().for_each(|it| self.applier.add(it, offset)),
                     Err(detail) if self.skips => self.skip(self.refused(offset, detail))?,
                     Err(detail) => return Err(self.refused(offset, with_others(detail, reader))),
@@ -291,7 +291,7 @@ impl Loader<'_> {
         }
         self.flush(0)?;
         let offset = reader.offset();
-        for removal in std::mem::take(&mut self.keys).into_removals() {
+        for removal in std::mem::take(&mut self.keys).into_delete_commands() {
             self.applier.add(&removal, offset);
         }
         // The next file begins with database 0.
@@ -325,13 +325,14 @@ impl Loader<'_> {
     /// Runs the commands of an append-only file. The last one may be truncated, as after a power
     /// cut.
     fn commands(&mut self, file: impl BufRead, from: u64) -> Result<(), LoadError> {
-        let mut commands = AofCommandReader::new(file, from).with_memory_limit(memory_for_input());
+        let mut commands =
+            AofCommandReader::new(file, from).with_memory_limit(input_memory_limit());
         loop {
             let offset = commands.offset();
             let mut kept_indexes = None;
             let added = self.applier.add_encoded_commands(offset, |batch| {
                 let start = batch.len();
-                let count = commands.read(batch);
+                let count = commands.read_next_command(batch);
                 count.inspect(|_| kept_indexes = self.flushes.detect_flush(&batch[start..]))
             });
             if let Some(kept) = kept_indexes {
@@ -385,7 +386,7 @@ impl Loader<'_> {
     fn report(&mut self, offset: u64) {
         let loading = &self.server.loading;
         loading.loaded_bytes.store(self.before + offset, Ordering::Relaxed);
-        let now = clock::monotonic().as_secs();
+        let now = clock::monotonic_now().as_secs();
         if now >= self.reported + REPORT_INTERVAL {
             self.reported = now;
             let percent = (loading.loaded_fraction() * 100.0) as u64;
@@ -396,6 +397,6 @@ impl Loader<'_> {
 
 /// Returns the maximum memory in bytes for one value, command or transaction read from a file or a
 /// replication source.
-pub(crate) fn memory_for_input() -> u64 {
-    aryavarth_keyspace::memory::memory_for_input(usable_memory())
+pub(crate) fn input_memory_limit() -> u64 {
+    aryavarth_keyspace::memory::input_memory_limit(usable_memory())
 }

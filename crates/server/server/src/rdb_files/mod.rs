@@ -45,15 +45,15 @@ mod verdict;
 
 pub(crate) use append_only::{AppendOnlyFiles, IncrementalAof};
 pub(crate) use applier::{
-    ApplyDestination, CommandApplier, RejectedCommand, commands_for, first_error,
-    is_permanent_error, spool_file_factory,
+    CommandApplier, CommandSink, RejectedCommand, first_error, is_permanent_error,
+    rdb_item_to_commands, spool_file_factory,
 };
-pub(crate) use dump::{Dump, DumpBasis, FeatureCounts, is_snapshot_limit_error};
-pub(crate) use found::{DataFileChoice, FoundRedisFiles, find};
+pub(crate) use dump::{Dump, DumpSource, FeatureCounts, is_snapshot_limit_error};
+pub(crate) use found::{DataFileChoice, RedisFilesToLoad, find_redis_files};
 pub(crate) use indexes::{IndexFlushDetector, drop_indexes_except};
-pub(crate) use load::{LoadError, load, memory_for_input};
+pub(crate) use load::{LoadError, input_memory_limit, load};
 pub(crate) use own_connection::{LoopbackConnection, connect_to_self};
 pub(crate) use recent_keys::RecentKeys;
 pub(crate) use save::{RdbContent, ShutdownBehavior, check_running, save, write_file};
 pub(crate) use store_copy::remove_store_copy;
-pub(crate) use transfer::{ClientChunkWriter, send, start_transfer};
+pub(crate) use transfer::{ClientChunkWriter, send_rdb, start_transfer};

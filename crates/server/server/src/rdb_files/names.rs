@@ -60,7 +60,7 @@ pub(crate) fn check_settings(config: &Config) -> Result<(), String> {
 }
 
 /// Validates one name-value pair of `CONFIG SET`, restricting changes to `dbfilename`.
-pub(crate) fn check_change(
+pub(crate) fn validate_config_set(
     config: &Config,
     client: &ConnectionOrigin,
     (name, value): (&[u8], &[u8]),
@@ -68,7 +68,7 @@ pub(crate) fn check_change(
     let why = match value {
         _ if !name.eq_ignore_ascii_case(b"dbfilename") => return Ok(()),
         _ if value == config.dbfilename.as_str().as_bytes() => return Ok(()),
-        _ if !client.is_enabled_by(config.enable_protected_configs) => "can't set protected config",
+        _ if !client.is_allowed_by(config.enable_protected_configs) => "can't set protected config",
         [_, .., b'.', b'r', b'd', b'b'] => return Ok(()),
         _ => "dbfilename must end with .rdb",
     };
@@ -105,7 +105,7 @@ pub(crate) fn resolve_copy_target(
         Ok(target)
     } else if target.ancestors().any(|it| it == own || it.join(NODE_FILE).exists()) {
         refuse("the directory of a server is reserved for its own files")
-    } else if client.is_local() || client.is_enabled_by(config.enable_protected_configs) {
+    } else if client.is_local() || client.is_allowed_by(config.enable_protected_configs) {
         Ok(target)
     } else {
         refuse("this path needs a client of the same machine, or enable-protected-configs yes")

@@ -27,7 +27,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use aryavarth::Sequence;
-use aryavarth_diagnostics::known_files::{KnownFiles, outdated_path_of};
+use aryavarth_diagnostics::known_files::{KnownFiles, outdated_file_path};
 use aryavarth_diagnostics::rdb_header::RdbOriginHeader;
 use aryavarth_os::files::create_private;
 use aryavarth_settings::{Config, Switch};
@@ -48,8 +48,8 @@ pub(super) fn is_placeholder(file: &Path) -> bool {
 }
 
 /// Returns the path that the RDB file has once it is outdated.
-pub(super) fn outdated_path(config: &Config) -> PathBuf {
-    outdated_path_of(&dump_path(config))
+pub(super) fn outdated_rdb_path(config: &Config) -> PathBuf {
+    outdated_file_path(&dump_path(config))
 }
 
 /// A store's previous RDB file, under either its regular or its `.outdated` name.
@@ -63,7 +63,7 @@ pub(super) struct PreviousRdbFile<'c> {
 impl<'c> PreviousRdbFile<'c> {
     pub fn for_store(config: &'c Config, store_id: u64) -> PreviousRdbFile<'c> {
         let in_place = dump_path(config);
-        PreviousRdbFile { config, store_id, in_place, outdated: outdated_path(config) }
+        PreviousRdbFile { config, store_id, in_place, outdated: outdated_rdb_path(config) }
     }
 
     /// Returns the present path of the file, which may not exist.
@@ -81,7 +81,7 @@ impl<'c> PreviousRdbFile<'c> {
         // before renaming, because a `.outdated` file is assumed to be the last save and is
         // eventually deleted.
         if self.is_removable(&self.in_place) && self.is_backup_of_operator() {
-            own_files::preserve_originals(self.config, std::slice::from_ref(&self.in_place))?;
+            own_files::back_up_original_files(self.config, std::slice::from_ref(&self.in_place))?;
         }
         fs::rename(&self.in_place, &self.outdated)?;
         sync_directory(&self.outdated)?;
@@ -97,7 +97,7 @@ impl<'c> PreviousRdbFile<'c> {
         }
         if !self.is_removable(&self.outdated) {
             let name = Path::new(self.config.dbfilename.as_str());
-            own_files::preserve_originals_as(self.config, &[(&self.outdated, name)])?;
+            own_files::back_up_files_with_names(self.config, &[(&self.outdated, name)])?;
         }
         fs::remove_file(&self.outdated)?;
         self.forget_missing();
@@ -108,7 +108,7 @@ impl<'c> PreviousRdbFile<'c> {
     /// `.outdated` name. After a crash, the placeholder tells the server why the RDB file is
     /// missing, and whether the data came from Redis or Valkey.
     pub fn delete_to_free_space(&self) -> io::Result<()> {
-        let lineage = own_files::lineage(self.config);
+        let lineage = own_files::detect_server_family(self.config);
         let (name, mark) =
             RdbOriginHeader { lineage, ..RdbOriginHeader::new(self.store_id, Sequence(0)) }
                 .aux_field();
@@ -153,7 +153,7 @@ impl<'c> PreviousRdbFile<'c> {
     /// operator deleted it.
     fn forget_missing(&self) {
         let noted = own_files::update_known_files(self.config, |known| {
-            known.forget_missing();
+            known.remove_missing_files();
             Ok(())
         });
         if let Err(error) = noted {

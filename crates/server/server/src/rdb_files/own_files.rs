@@ -15,7 +15,8 @@ use std::path::{Path, PathBuf};
 
 use aryavarth_base::clock;
 use aryavarth_diagnostics::known_files::{
-    FileRelation, HANDOVER_MARKER, KnownFiles, OUTDATED, digest, fingerprint, replace,
+    FileProvenance, HANDOVER_MARKER, KnownFiles, OUTDATED_MANIFEST_LINE, digest, fingerprint,
+    write_atomically,
 };
 use aryavarth_diagnostics::rdb_header::{RdbOriginHeader, ServerFamily};
 use aryavarth_os::files::create_private;
@@ -23,9 +24,9 @@ use aryavarth_settings::{Config, ConfigSources, Switch};
 use aryavarth_topology::Mode;
 use parking_lot::Mutex;
 
-use super::append_only::{AppendOnlyFiles, was_appended_by_this_program};
+use super::append_only::{AppendOnlyFiles, was_appended_by_aryavarth};
 use super::found::sync_directory;
-use super::outdated::outdated_path;
+use super::outdated::outdated_rdb_path;
 use super::save::dump_path;
 use super::{divergence, instances};
 
@@ -41,13 +42,13 @@ static LIST_LOCK: Mutex<()> = Mutex::new(());
 pub(super) fn has_data(path: &Path) -> bool {
     match fs::metadata(path).map(|file| file.len()) {
         Ok(0) => false,
-        Ok(length) if length == OUTDATED.len() as u64 && is_outdated(path) => false,
-        _ => !was_appended_by_this_program(path),
+        Ok(length) if length == OUTDATED_MANIFEST_LINE.len() as u64 && is_outdated(path) => false,
+        _ => !was_appended_by_aryavarth(path),
     }
 }
 
 fn is_outdated(path: &Path) -> bool {
-    fs::read(path).is_ok_and(|text| text == OUTDATED.as_bytes())
+    fs::read(path).is_ok_and(|text| text == OUTDATED_MANIFEST_LINE.as_bytes())
 }
 
 /// Returns whether an RDB or append-only file contains data that was not written by Aryavarth.
@@ -58,7 +59,7 @@ pub(super) fn was_written_by_redis(path: &Path) -> bool {
 /// Returns whether this store wrote the file.
 pub(super) fn was_written_by_this_store(config: &Config, file: &Path) -> bool {
     KnownFiles::read(&config.dir)
-        .is_ok_and(|known| known.relation(file) == Some(FileRelation::Written))
+        .is_ok_and(|known| known.provenance(file) == Some(FileProvenance::Written))
 }
 
 /// Returns the existing RDB and append-only files, excluding the manifest.
@@ -73,9 +74,9 @@ pub(super) fn files_with_data(config: &Config) -> Vec<PathBuf> {
     data_files(config).into_iter().filter(|file| has_data(file)).collect()
 }
 
-pub(super) fn lineage(config: &Config) -> ServerFamily {
+pub(super) fn detect_server_family(config: &Config) -> ServerFamily {
     let mut files = data_files(config);
-    files.push(outdated_path(config));
+    files.push(outdated_rdb_path(config));
     let is_valkey =
         files.iter().any(|file| RdbOriginHeader::from_file(file).lineage == ServerFamily::Valkey);
     if is_valkey { ServerFamily::Valkey } else { ServerFamily::Redis }
@@ -95,10 +96,10 @@ pub(super) fn update_known_files(
 /// Renames a complete, synced RDB file written by this store to `target`.
 pub(super) fn install_rdb_file(config: &Config, written: &Path, target: &Path) -> io::Result<()> {
     update_known_files(config, |known| {
-        known.record_if_sent(target)?;
+        known.record_if_downloaded(target)?;
         let is_foreign = target.is_file() && has_data(target) && !known.may_overwrite(target);
         if is_foreign && config.keep_replaced_data == Switch::Yes {
-            preserve_originals(config, &[target.to_owned()])?;
+            back_up_original_files(config, &[target.to_owned()])?;
         }
         known.rename(written, target)
     })
@@ -106,39 +107,39 @@ pub(super) fn install_rdb_file(config: &Config, written: &Path, target: &Path) -
 
 /// Returns whether the server maintains the append-only files, either because the operator enabled
 /// them or because it wrote or loaded them.
-pub(crate) fn maintains_aof(config: &Config) -> bool {
-    if config.explicit_appendonly() == Some(Switch::Yes) && config.mode() != Mode::Replicated {
+pub(crate) fn is_aof_maintained(config: &Config) -> bool {
+    if config.configured_appendonly() == Some(Switch::Yes) && config.mode() != Mode::Replicated {
         return true;
     }
     let files = AppendOnlyFiles::from_config(config);
     let are_own = |known: KnownFiles| {
         let is_own =
-            |file: &Path| known.relation(file).is_some_and(|it| it != FileRelation::Ignored);
+            |file: &Path| known.provenance(file).is_some_and(|it| it != FileProvenance::Ignored);
         files.files().iter().all(|file| is_own(file) || !has_data(file))
     };
     files.exists()
-        && !instances::is_append_only_taken(config)
+        && !instances::is_aof_used_by_other_server(config)
         && KnownFiles::read(&config.dir).is_ok_and(are_own)
 }
 
 /// Writes a marker file recording that `file` contains all of the store's data.
-pub(super) fn write_handover_note(config: &Config, file: &Path) -> io::Result<()> {
+pub(super) fn write_saved_marker(config: &Config, file: &Path) -> io::Result<()> {
     let saved = fingerprint(file)?;
-    replace(&config.dir.join(HANDOVER_MARKER), &format!("{HANDOVER_TEXT}{saved}\n"))
+    write_atomically(&config.dir.join(HANDOVER_MARKER), &format!("{HANDOVER_TEXT}{saved}\n"))
 }
 
 /// Returns the fingerprint of the file that held all data at the last shutdown. The record is
 /// ignored unless the store in `folder` wrote it, because an operator may have restored a different
 /// store since.
-pub(super) fn read_handover_note(
+pub(super) fn read_saved_marker(
     directory: &Path,
     folder: &Path,
     known: &KnownFiles,
 ) -> Option<String> {
-    let place = if instances::is_parked_store(folder) { folder } else { directory };
+    let place = if instances::is_inactive_store(folder) { folder } else { directory };
     let note = fs::read_to_string(place.join(HANDOVER_MARKER)).ok()?;
     let saved = note.lines().last().unwrap_or_default();
-    (directory.join(divergence::LEGACY_SEEN_FILE).exists() || known.has_written(saved))
+    (directory.join(divergence::LEGACY_SEEN_FILE).exists() || known.has_written_fingerprint(saved))
         .then(|| saved.to_owned())
 }
 
@@ -146,7 +147,7 @@ pub(super) fn read_handover_note(
 /// called before the first client write.
 pub(crate) fn take_ownership_of_files(config: &Config, sources: &ConfigSources) {
     divergence::record_known_files(config, sources, &[]);
-    if maintains_aof(config)
+    if is_aof_maintained(config)
         && let Err(error) = AppendOnlyFiles::from_config(config).mark_outdated()
     {
         tracing::warn!(%error, "failed to mark the append-only files as outdated: Redis would still load them");
@@ -154,7 +155,7 @@ pub(crate) fn take_ownership_of_files(config: &Config, sources: &ConfigSources) 
     // Record the names last, because once they are recorded, the next startup expects the manifest
     // to exist.
     let noted = update_known_files(config, |known| {
-        known.set_startup_names(instances::names(config));
+        known.set_startup_file_names(instances::configured_file_names(config));
         Ok(())
     });
     if let Err(error) = noted {
@@ -169,7 +170,7 @@ pub(crate) fn move_redis_files_aside(config: &Config, sources: &ConfigSources) {
         Some(AppendOnlyFiles::from_config(config).manifest().to_owned()).filter(|it| it.is_file()),
     );
     if !files.is_empty() {
-        match preserve_originals(config, &files)
+        match back_up_original_files(config, &files)
             .and_then(|_| files.iter().try_for_each(fs::remove_file))
         {
             Ok(()) => tracing::warn!(
@@ -184,17 +185,17 @@ pub(crate) fn move_redis_files_aside(config: &Config, sources: &ConfigSources) {
 
 /// Preserves files by hard-linking them into a subfolder of `redis-originals/`, and returns that
 /// folder.
-pub(super) fn preserve_originals(config: &Config, files: &[PathBuf]) -> io::Result<PathBuf> {
+pub(super) fn back_up_original_files(config: &Config, files: &[PathBuf]) -> io::Result<PathBuf> {
     let mut named = Vec::new();
     for file in files {
         named.push((file.as_path(), file.strip_prefix(&config.dir).map_err(io::Error::other)?));
     }
-    preserve_originals_as(config, &named)
+    back_up_files_with_names(config, &named)
 }
 
-/// Like [`preserve_originals`], but takes each file with the name to give it. An existing folder
+/// Like [`back_up_original_files`], but takes each file with the name to give it. An existing folder
 /// with identical files is reused, so that a file restored at every startup is preserved only once.
-pub(super) fn preserve_originals_as(
+pub(super) fn back_up_files_with_names(
     config: &Config,
     files: &[(&Path, &Path)],
 ) -> io::Result<PathBuf> {
@@ -206,7 +207,8 @@ pub(super) fn preserve_originals_as(
     if let Some(folder) = existing.map(|entry| entry.path()).find(has_all) {
         return Ok(folder);
     }
-    let mut folders = (clock::wall().as_secs()..).map(|second| originals.join(second.to_string()));
+    let mut folders =
+        (clock::wall_clock_now().as_secs()..).map(|second| originals.join(second.to_string()));
     let kept = folders.find(|folder| !folder.exists()).expect("the range has no end");
     for (file, name) in files {
         let target = kept.join(name);

@@ -74,7 +74,7 @@ impl RecentKeys {
 
     /// Returns the commands that delete partly loaded values. All rejections must have been
     /// processed first.
-    pub fn into_removals(self) -> Vec<Command> {
+    pub fn into_delete_commands(self) -> Vec<Command> {
         let incomplete = self.failed.intersection(&self.in_pieces);
         incomplete
             .flat_map(|(database, key)| [cmd("SELECT").number_arg(*database), cmd("DEL").arg(key)])
@@ -105,10 +105,11 @@ mod tests {
         let explained = keys.annotate_rejections([2, 4, 5].map(refused).into(), 0);
         let errors: Vec<_> = explained.into_iter().map(|it| it.error).collect();
         assert_eq!(errors, ["ERR too long (key \"whole\")", "ERR too long (key \"long\")"]);
-        let removals: Vec<_> = keys.into_removals().into_iter().map(|it| it.packed()).collect();
+        let removals: Vec<_> =
+            keys.into_delete_commands().into_iter().map(|it| it.to_resp_bytes()).collect();
         assert_eq!(
             removals,
-            [cmd("SELECT").number_arg(3).packed(), cmd("DEL").arg("long").packed()]
+            [cmd("SELECT").number_arg(3).to_resp_bytes(), cmd("DEL").arg("long").to_resp_bytes()]
         );
     }
 }

@@ -26,7 +26,7 @@ use aryavarth_types::rdb::Format;
 
 use super::dump::Dump;
 use super::dump::{FeatureCounts, is_snapshot_limit_error};
-use super::outdated::{PreviousRdbFile, is_placeholder, outdated_path};
+use super::outdated::{PreviousRdbFile, is_placeholder, outdated_rdb_path};
 use super::own_files;
 use super::space::{self, BoundedFile};
 use crate::server::Server;
@@ -71,10 +71,10 @@ fn remedy(error: &io::Error) -> &'static str {
 /// Fails if the RDB file cannot be written or, on a server that writes no RDB file, if the
 /// checkpoint fails. The error also appears in the log and in `INFO`.
 pub(crate) fn save(server: &Server, at_shutdown: ShutdownBehavior) -> CommandResult {
-    server.checkpoints.clear_request();
+    server.checkpoints.clear_save_request();
     let outcome = match server.data.checkpoint() {
         // The RDB file does not depend on the checkpoint, and may fit once the old one is removed.
-        checkpoint if server.checkpoints.writes_files() => {
+        checkpoint if server.checkpoints.is_file_saving_enabled() => {
             if let Err(error) = checkpoint {
                 tracing::warn!(%error, "checkpoint failed: the next startup will take longer");
             }
@@ -84,15 +84,18 @@ pub(crate) fn save(server: &Server, at_shutdown: ShutdownBehavior) -> CommandRes
     };
     match outcome {
         Ok(()) => {
-            server.checkpoints.last_save.store(clock::wall().as_secs(), Ordering::Relaxed);
+            server
+                .checkpoints
+                .last_save
+                .store(clock::wall_clock_now().as_secs(), Ordering::Relaxed);
             server.checkpoints.end(Ok(()));
             Ok(())
         }
         Err(error) => {
             // An aborted save leaves the file in place, because `SHUTDOWN NOSAVE` must not rename
             // it.
-            let is_aborted =
-                at_shutdown == ShutdownBehavior::Abort && server.data.shutdown().is_requested();
+            let is_aborted = at_shutdown == ShutdownBehavior::Abort
+                && server.data.shutdown_signal().is_requested();
             let error = if is_aborted { error } else { after_failure(server, error) };
             tracing::warn!(%error, "save failed");
             server.checkpoints.end(Err(error.to_string()));
@@ -108,8 +111,8 @@ fn after_failure(server: &Server, error: CommandError) -> CommandError {
     if !config.save.is_empty() {
         server.checkpoints.request_save();
     }
-    let outdated = outdated_path(&config);
-    let fate = match set_aside_if_outdated(server) {
+    let outdated = outdated_rdb_path(&config);
+    let fate = match rename_rdb_if_outdated(server) {
         Ok(()) if !outdated.is_file() || is_placeholder(&outdated) => return error,
         Ok(()) => format!("the previous file is now {}", outdated.display()),
         Err(why) => format!("the previous file is outdated, and cannot be renamed: {why}"),
@@ -118,11 +121,13 @@ fn after_failure(server: &Server, error: CommandError) -> CommandError {
 }
 
 /// Renames the RDB file if it lacks changes. The caller must have begun a save.
-pub(super) fn set_aside_if_outdated(server: &Server) -> io::Result<()> {
+pub(super) fn rename_rdb_if_outdated(server: &Server) -> io::Result<()> {
     // During a load, and for a transient store, the file may be the only complete copy of the data.
-    let is_only_a_copy = !server.loading.is_active() && !server.transience.is_active();
+    let is_only_a_copy = !server.loading.is_active() && !server.transience.is_transient();
     let checkpoints = &server.checkpoints;
-    if is_only_a_copy && checkpoints.writes_files() && checkpoints.unsaved_changes(&server.data) > 0
+    if is_only_a_copy
+        && checkpoints.is_file_saving_enabled()
+        && checkpoints.unsaved_changes(&server.data) > 0
     {
         PreviousRdbFile::for_store(&server.config.snapshot(), server.data.store_id())
             .mark_outdated()?;
@@ -138,7 +143,7 @@ pub(super) fn dump_path(config: &Config) -> PathBuf {
 /// Returns the temporary path at which a new RDB file is written.
 pub(super) fn temporary_rdb_path(server: &Server, config: &Config) -> PathBuf {
     let mut unfinished = dump_path(config).into_os_string();
-    if server.transience.is_active() {
+    if server.transience.is_transient() {
         // Make the name unique, because other transient servers may save in the same directory.
         unfinished.push(format!(".{}", server.instance.run_id));
     }
@@ -160,9 +165,9 @@ fn replace_file(server: &Server, at_shutdown: ShutdownBehavior) -> CommandResult
         let sequence = dump.sequence;
         let file = NewFile::of(&config, dump, &proceed)?;
         let keys;
-        if server.transience.is_active() {
+        if server.transience.is_transient() {
             keys = file.write(&unfinished, &proceed)?;
-            super::transient::install(server, &unfinished, &path)?;
+            super::transient::install_rdb(server, &unfinished, &path)?;
         } else {
             let previous = PreviousRdbFile::for_store(&config, server.data.store_id());
             make_room(server, &previous, || file.length(&proceed))?;
@@ -172,7 +177,7 @@ fn replace_file(server: &Server, at_shutdown: ShutdownBehavior) -> CommandResult
                 tracing::warn!(%error, "failed to remove the outdated RDB file");
             }
         }
-        server.checkpoints.set_saved(sequence, unlogged);
+        server.checkpoints.mark_saved_up_to(sequence, unlogged);
         tracing::info!(file = %path.display(), keys, "RDB file written");
         Ok(())
     };
@@ -201,7 +206,7 @@ fn make_room(
     length: impl FnOnce() -> io::Result<u64>,
 ) -> io::Result<()> {
     let directory = server.data.directory();
-    let estimate = space::estimated_length(&server.data.store_stats(), previous.path());
+    let estimate = space::estimate_rdb_size(&server.data.store_stats(), previous.path());
     if space::free_space(directory) >= space::required_free_space(2 * estimate) {
         return Ok(());
     }
@@ -219,7 +224,7 @@ fn make_room(
 
 /// Returns an error if the server is shutting down.
 pub(crate) fn check_running(data: &Data) -> io::Result<()> {
-    match data.shutdown().is_requested() {
+    match data.shutdown_signal().is_requested() {
         true => Err(io::Error::other("the server is shutting down")),
         false => Ok(()),
     }
@@ -251,9 +256,9 @@ impl NewFile {
         mut dump: Dump,
         proceed: &impl Fn() -> io::Result<()>,
     ) -> io::Result<NewFile> {
-        dump.header.lineage = own_files::lineage(config);
+        dump.header.lineage = own_files::detect_server_family(config);
         let format = choose_rdb_format(config, &dump, proceed)?;
-        Ok(NewFile { dump, format, created: clock::wall().as_secs().to_string() })
+        Ok(NewFile { dump, format, created: clock::wall_clock_now().as_secs().to_string() })
     }
 
     /// Returns the length in bytes, without writing anything.
@@ -307,7 +312,7 @@ pub(super) fn choose_rdb_format(
             }
             FeatureCounts { field_deadlines: 0, .. } => Format::Redis7,
             FeatureCounts { field_deadlines: fields, .. } => {
-                let (format, reader) = match own_files::lineage(config) {
+                let (format, reader) = match own_files::detect_server_family(config) {
                     ServerFamily::Redis => (Format::Redis7_4, "Redis 7.4"),
                     ServerFamily::Valkey => (Format::Valkey9, "Valkey 9"),
                 };

@@ -27,12 +27,12 @@ use aryavarth_topology::Mode;
 
 use super::append_only::AppendOnlyFiles;
 use super::dump::Dump;
-use super::outdated::outdated_path;
+use super::outdated::outdated_rdb_path;
 use super::save::{
-    ShutdownBehavior, dump_path, save, set_aside_if_outdated, temporary_rdb_path, write_file,
+    ShutdownBehavior, dump_path, rename_rdb_if_outdated, save, temporary_rdb_path, write_file,
 };
 use super::{instances, own_files};
-use crate::rdb_files::state::{Checkpoints, FinalSave};
+use crate::rdb_files::state::{Checkpoints, SaveOnShutdown};
 use crate::server::Server;
 
 /// How often the save points are checked.
@@ -47,19 +47,19 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
 
 /// Applies Redis's defaults for `save` and `appendonly` to a standalone server that was invoked as
 /// Redis. Any server with a current or set-aside RDB file also gets the default for `save`.
-pub(crate) fn inherit_defaults(config: &mut Config, sources: &ConfigSources) {
+pub(crate) fn apply_redis_defaults(config: &mut Config, sources: &ConfigSources) {
     let path = dump_path(config);
     let is_redis = sources.redis.is_some() && config.cluster == Switch::No;
-    if is_redis && config.explicit_appendonly().is_none() {
+    if is_redis && config.configured_appendonly().is_none() {
         config.appendonly = Switch::No;
     }
-    if !path.is_file() && config.explicit_save().is_some() {
+    if !path.is_file() && config.configured_save_points().is_some() {
         return;
     }
-    if !path.is_file() && !is_redis && !outdated_path(config).is_file() {
+    if !path.is_file() && !is_redis && !outdated_rdb_path(config).is_file() {
         return;
     }
-    match config.explicit_save() {
+    match config.configured_save_points() {
         None => config.save = SavePoints::redis_default(),
         Some(points) if points.is_empty() => tracing::warn!(
             file = %path.display(),
@@ -70,16 +70,16 @@ pub(crate) fn inherit_defaults(config: &mut Config, sources: &ConfigSources) {
 }
 
 /// Enables the writing of RDB files. Must be called before clients are served.
-pub(crate) fn prepare(server: &Server) {
+pub(crate) fn enable_rdb_saves(server: &Server) {
     let config = server.config.snapshot();
     let path = dump_path(&config);
     let is_own = own_files::was_written_by_this_store(&config, &path);
     let saved = match RdbOriginHeader::from_file(&path).sequence.filter(|_| is_own) {
         Some(sequence) => sequence,
         None if path.exists() || !config.save.is_empty() => Sequence(0),
-        None => server.data.last_version(),
+        None => server.data.last_sequence(),
     };
-    server.checkpoints.set_saved(saved, 0);
+    server.checkpoints.mark_saved_up_to(saved, 0);
     // Use the file's modification time as the time of the last save. Otherwise a server that
     // restarts often would never reach a save point.
     let written = path.metadata().and_then(|file| file.modified()).ok();
@@ -87,11 +87,11 @@ pub(crate) fn prepare(server: &Server) {
     if let Some(since) = written.and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok()) {
         server.checkpoints.last_save.fetch_min(since.as_secs(), Ordering::Relaxed);
     }
-    if !server.transience.is_active() {
+    if !server.transience.is_transient() {
         // Delete any temporary file left by a killed save, which may occupy much of the volume.
         let _ = fs::remove_file(temporary_rdb_path(server, &config));
     }
-    let outdated = outdated_path(&config);
+    let outdated = outdated_rdb_path(&config);
     if !config.save.is_empty() && !path.exists() && outdated.is_file() {
         let why = format!(
             "{} is missing, as the writes before this start were not saved",
@@ -110,24 +110,24 @@ pub(crate) fn prepare(server: &Server) {
 pub(crate) fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
     let server = Arc::clone(server);
     std::thread::Builder::new().name("aryavarth-save".to_owned()).spawn(move || {
-        let mut refreshed = clock::monotonic();
-        let mut names = instances::names(&server.config.snapshot());
+        let mut refreshed = clock::monotonic_now();
+        let mut names = instances::configured_file_names(&server.config.snapshot());
         let mut retry_at = Duration::ZERO;
-        while !server.data.shutdown().is_requested_within(TICK) {
-            let now = instances::names(&server.config.snapshot());
+        while !server.data.shutdown_signal().wait_timeout(TICK) {
+            let now = instances::configured_file_names(&server.config.snapshot());
             let has_new_names = std::mem::replace(&mut names, now) != names;
-            if has_new_names || clock::monotonic() >= refreshed + REFRESH_INTERVAL {
-                refreshed = clock::monotonic();
+            if has_new_names || clock::monotonic_now() >= refreshed + REFRESH_INTERVAL {
+                refreshed = clock::monotonic_now();
                 refresh_known_files(&server);
             }
-            let began = clock::monotonic();
-            let may_begin = began >= retry_at || server.checkpoints.last_succeeded();
+            let began = clock::monotonic_now();
+            let may_begin = began >= retry_at || server.checkpoints.last_save_succeeded();
             if may_begin
                 && is_due(&server)
                 && server.checkpoints.begin().is_ok()
                 && save(&server, ShutdownBehavior::Abort).is_err()
             {
-                let ended = clock::monotonic();
+                let ended = clock::monotonic_now();
                 let delay = ended.saturating_sub(began) * RETRY_FACTOR;
                 retry_at = ended + delay.max(MIN_RETRY_DELAY);
             }
@@ -138,14 +138,16 @@ pub(crate) fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
 /// Updates the list of known files with any changes to the files or their names made while the
 /// server is running.
 pub(crate) fn refresh_known_files(server: &Server) {
-    if server.loading.is_active() || server.transience.is_active() {
+    if server.loading.is_active() || server.transience.is_transient() {
         return;
     }
     let config = server.config.snapshot();
     let refreshed = own_files::update_known_files(&config, |known| {
-        known.set_runtime_names(instances::names(&config));
-        known.record_if_sent(&dump_path(&config))?;
-        known.expire_transfer_before(clock::wall().saturating_sub(REFRESH_INTERVAL).as_secs());
+        known.set_runtime_file_names(instances::configured_file_names(&config));
+        known.record_if_downloaded(&dump_path(&config))?;
+        known.expire_rdb_transfer(
+            clock::wall_clock_now().saturating_sub(REFRESH_INTERVAL).as_secs(),
+        );
         known.refresh();
         Ok(())
     });
@@ -157,7 +159,7 @@ pub(crate) fn refresh_known_files(server: &Server) {
 /// Returns the approximate number of changes since the last save, or 0 if the server writes no RDB
 /// file.
 pub(crate) fn unsaved_changes(data: &Data, checkpoints: &Checkpoints) -> u64 {
-    match checkpoints.writes_files() {
+    match checkpoints.is_file_saving_enabled() {
         true => checkpoints.unsaved_changes(data),
         false => 0,
     }
@@ -169,22 +171,22 @@ pub(crate) fn unsaved_changes(data: &Data, checkpoints: &Checkpoints) -> u64 {
 /// stale, restoring a backup of it would not change it, and the server would miss the restore.
 fn keeps_file_fresh(server: &Server, config: &Config) -> bool {
     let has_saved = || {
-        !server.checkpoints.last_succeeded()
+        !server.checkpoints.last_save_succeeded()
             || own_files::was_written_by_this_store(config, &dump_path(config))
     };
-    !config.save.is_empty() || config.explicit_save().is_none() && has_saved()
+    !config.save.is_empty() || config.configured_save_points().is_none() && has_saved()
 }
 
 fn is_due(server: &Server) -> bool {
-    let seconds = clock::wall()
+    let seconds = clock::wall_clock_now()
         .as_secs()
         .saturating_sub(server.checkpoints.last_save.load(Ordering::Relaxed));
     let config = server.config.snapshot();
     if server.checkpoints.is_save_requested() && !keeps_file_fresh(server, &config) {
-        server.checkpoints.clear_request();
+        server.checkpoints.clear_save_request();
     }
     let reached = server.checkpoints.is_save_requested()
-        || config.save.is_reached(seconds, unsaved_changes(&server.data, &server.checkpoints));
+        || config.save.is_save_due(seconds, unsaved_changes(&server.data, &server.checkpoints));
     reached && !server.loading.is_active() && !server.is_starting()
 }
 
@@ -192,9 +194,9 @@ fn is_due(server: &Server) -> bool {
 /// it.
 pub(crate) fn save_after_flush(server: &Server) {
     let config = server.config.snapshot();
-    if server.checkpoints.writes_files()
+    if server.checkpoints.is_file_saving_enabled()
         && keeps_file_fresh(server, &config)
-        && (config.explicit_save().is_some() || dump_path(&config).exists())
+        && (config.configured_save_points().is_some() || dump_path(&config).exists())
         && !server.loading.is_active()
     {
         server.checkpoints.begin_blocking();
@@ -217,11 +219,11 @@ fn is_file_current(server: &Server, config: &Config) -> bool {
 /// # Errors
 /// Fails if the files could not be brought up to date. The store still contains all data.
 pub(crate) fn save_at_shutdown(server: &Server) -> CommandResult {
-    if !server.checkpoints.writes_files() || server.loading.is_active() {
+    if !server.checkpoints.is_file_saving_enabled() || server.loading.is_active() {
         return Ok(());
     }
-    if server.transience.is_active() {
-        let is_wanted = server.checkpoints.final_save() == FinalSave::Always
+    if server.transience.is_transient() {
+        let is_wanted = server.checkpoints.shutdown_save_mode() == SaveOnShutdown::Always
             && unsaved_changes(&server.data, &server.checkpoints) > 0;
         if !is_wanted {
             return Ok(());
@@ -230,24 +232,24 @@ pub(crate) fn save_at_shutdown(server: &Server) -> CommandResult {
         return save(server, ShutdownBehavior::Continue);
     }
     let config = server.config.snapshot();
-    let final_save = server.checkpoints.final_save();
+    let final_save = server.checkpoints.shutdown_save_mode();
     let dump = dump_path(&config);
-    let keeps_append_only = own_files::maintains_aof(&config);
+    let keeps_append_only = own_files::is_aof_maintained(&config);
     let noted = own_files::update_known_files(&config, |known| {
-        known.set_runtime_names(instances::names(&config));
-        known.record_if_sent(&dump)?;
-        known.forget_transfer();
+        known.set_runtime_file_names(instances::configured_file_names(&config));
+        known.record_if_downloaded(&dump)?;
+        known.clear_rdb_transfer();
         Ok(())
     });
     if let Err(error) = noted {
         tracing::warn!(%error, "failed to update the list of known Redis files");
     }
     let is_wanted = match final_save {
-        FinalSave::Always => true,
-        FinalSave::Never => false,
-        FinalSave::IfConfigured => {
+        SaveOnShutdown::Always => true,
+        SaveOnShutdown::Never => false,
+        SaveOnShutdown::IfConfigured => {
             keeps_file_fresh(server, &config)
-                || keeps_append_only && config.explicit_save().is_none()
+                || keeps_append_only && config.configured_save_points().is_none()
         }
     };
     let mut is_current = is_file_current(server, &config);
@@ -256,16 +258,16 @@ pub(crate) fn save_at_shutdown(server: &Server) -> CommandResult {
         server.checkpoints.begin_blocking();
         // Rename the stale file before saving, because a service manager may kill the process
         // during a long save.
-        if let Err(error) = set_aside_if_outdated(server) {
+        if let Err(error) = rename_rdb_if_outdated(server) {
             tracing::warn!(%error, "failed to rename the outdated RDB file");
         }
         outcome = save(server, ShutdownBehavior::Continue);
         is_current = outcome.is_ok();
     }
     // In Redis, `NOSAVE` concerns only the RDB file.
-    let is_on = config.explicit_appendonly() == Some(Switch::Yes);
+    let is_on = config.configured_appendonly() == Some(Switch::Yes);
     let mut saved = is_current.then_some(dump);
-    if keeps_append_only && (is_on || final_save != FinalSave::Never) {
+    if keeps_append_only && (is_on || final_save != SaveOnShutdown::Never) {
         let renewed = renew_append_only(server, &config, saved);
         // If both the RDB save and the append-only rewrite failed, report the RDB error, whose
         // advice is more useful.
@@ -280,7 +282,7 @@ pub(crate) fn save_at_shutdown(server: &Server) -> CommandResult {
         // A replicated server does not mark the file as containing all data, because the other
         // nodes may have accepted further writes.
         Some(file) if config.mode() != Mode::Replicated => {
-            own_files::write_handover_note(&config, &file).map_err(CommandError::from_reason)
+            own_files::write_saved_marker(&config, &file).map_err(CommandError::from_reason)
         }
         _ => Ok(()),
     }
@@ -297,11 +299,11 @@ fn renew_append_only(
     match current {
         // Use a hard link only if there is no room for a copy, because copying a backup over the
         // RDB file would then overwrite the base too.
-        Some(file) => own_files::copy(&file, renewal.base())
-            .or_else(|error| fs::hard_link(&file, renewal.base()).or(Err(error)))?,
+        Some(file) => own_files::copy(&file, renewal.base_file_path())
+            .or_else(|error| fs::hard_link(&file, renewal.base_file_path()).or(Err(error)))?,
         None => {
             let (dump, ()) = Dump::begin(server, server.data.queue_ids(), || ())?;
-            write_file(config, dump, renewal.base(), || Ok(()))?;
+            write_file(config, dump, renewal.base_file_path(), || Ok(()))?;
         }
     }
     Ok(renewal.finish()?.0)

@@ -12,7 +12,7 @@ use aryavarth_os::files::{Tmpfs, is_on_tmpfs};
 use aryavarth_settings::{Config, Switch};
 use rustix::fs::StatVfs;
 
-use super::own_files::maintains_aof;
+use super::own_files::is_aof_maintained;
 use super::save::dump_path;
 use crate::memory_budget;
 
@@ -23,7 +23,7 @@ const SYNC_INTERVAL: u64 = 8 * MIB;
 
 /// Returns the free space on the volume of `directory` in bytes, or `u64::MAX` if it is unknown.
 pub(super) fn free_space(directory: &Path) -> u64 {
-    within_memory(available(rustix::fs::statvfs(directory)), Tmpfs::containing(directory).is_some())
+    within_memory(available(rustix::fs::statvfs(directory)), Tmpfs::for_path(directory).is_some())
 }
 
 /// Limits the free space on a tmpfs to the available memory, because the kernel kills a process
@@ -52,7 +52,7 @@ pub(super) fn required_free_space(length: u64) -> u64 {
 }
 
 /// Estimates the length of the next RDB file from the store and from the previous file.
-pub(super) fn estimated_length(stats: &Stats, previous: &Path) -> u64 {
+pub(super) fn estimate_rdb_size(stats: &Stats, previous: &Path) -> u64 {
     stats.live_bytes.max(previous.metadata().map_or(0, |file| file.len()))
 }
 
@@ -79,8 +79,8 @@ pub(super) fn format_mebibytes(bytes: u64) -> String {
 /// Redis may be too small, and the operator should learn that now, rather than during an emergency.
 pub(super) fn warn_if_volume_too_small(config: &Config, stats: &Stats) {
     let loaded = dump_path(config);
-    let files = 1 + u64::from(maintains_aof(config));
-    let for_save = required_free_space(files * estimated_length(stats, &loaded));
+    let files = 1 + u64::from(is_aof_maintained(config));
+    let for_save = required_free_space(files * estimate_rdb_size(stats, &loaded));
     let (for_save, for_both, alternative) = match config.keep_replaced_data {
         Switch::Yes => (
             for_save,

@@ -9,11 +9,11 @@ use parking_lot::{Condvar, Mutex};
 
 /// The error returned when another checkpoint is already being written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SaveInProgress;
+pub struct SaveInProgressError;
 
 /// Whether the RDB file is written at shutdown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum FinalSave {
+pub enum SaveOnShutdown {
     #[default]
     IfConfigured,
     Always,
@@ -27,7 +27,7 @@ pub struct Checkpoints {
     pub writes_rdb_file: AtomicBool,
     /// Time of the last `SAVE` or `BGSAVE`, or of startup, in seconds since the Unix epoch.
     pub last_save: AtomicU64,
-    final_save: Mutex<FinalSave>,
+    final_save: Mutex<SaveOnShutdown>,
     /// Sequence number of the last write included in the RDB file.
     saved: AtomicU64,
     /// Number of changes since the last save that may have no log record, such as `SWAPDB`.
@@ -55,17 +55,20 @@ impl Drop for CheckpointPauseGuard<'_> {
 
 impl Checkpoints {
     pub fn new() -> Checkpoints {
-        Checkpoints { last_save: AtomicU64::new(clock::wall().as_secs()), ..Checkpoints::default() }
+        Checkpoints {
+            last_save: AtomicU64::new(clock::wall_clock_now().as_secs()),
+            ..Checkpoints::default()
+        }
     }
 
-    pub fn writes_files(&self) -> bool {
+    pub fn is_file_saving_enabled(&self) -> bool {
         self.writes_rdb_file.load(Ordering::Relaxed)
     }
 
     /// Begins a checkpoint. The caller must call [`end`](Checkpoints::end).
-    pub fn begin(&self) -> Result<(), SaveInProgress> {
+    pub fn begin(&self) -> Result<(), SaveInProgressError> {
         if std::mem::replace(&mut *self.under_way.lock(), true) {
-            return Err(SaveInProgress);
+            return Err(SaveInProgressError);
         }
         self.record_start();
         Ok(())
@@ -87,13 +90,13 @@ impl Checkpoints {
     }
 
     fn record_start(&self) {
-        self.began.store(clock::monotonic().as_millis() as u64, Ordering::Relaxed);
+        self.began.store(clock::monotonic_now().as_millis() as u64, Ordering::Relaxed);
     }
 
     /// Finishes a checkpoint. If `outcome` is an error, its text is shown by `INFO` and the
     /// console.
     pub fn end(&self, outcome: Result<(), String>) {
-        let now = clock::monotonic().as_millis() as u64;
+        let now = clock::monotonic_now().as_millis() as u64;
         self.took.store(now.saturating_sub(self.began.load(Ordering::Relaxed)), Ordering::Relaxed);
         if outcome.is_ok() {
             self.saves.fetch_add(1, Ordering::Relaxed);
@@ -116,15 +119,15 @@ impl Checkpoints {
         self.is_requested.load(Ordering::Relaxed)
     }
 
-    pub fn clear_request(&self) {
+    pub fn clear_save_request(&self) {
         self.is_requested.store(false, Ordering::Relaxed);
     }
 
-    pub fn final_save(&self) -> FinalSave {
+    pub fn shutdown_save_mode(&self) -> SaveOnShutdown {
         *self.final_save.lock()
     }
 
-    pub fn set_final_save(&self, choice: FinalSave) {
+    pub fn set_shutdown_save_mode(&self, choice: SaveOnShutdown) {
         *self.final_save.lock() = choice;
     }
 
@@ -143,7 +146,7 @@ impl Checkpoints {
 
     /// Records that the RDB file includes all writes up to `sequence`, plus `unlogged` changes that
     /// have no log record.
-    pub fn set_saved(&self, sequence: Sequence, unlogged: u64) {
+    pub fn mark_saved_up_to(&self, sequence: Sequence, unlogged: u64) {
         self.saved.store(sequence.0, Ordering::Relaxed);
         self.unlogged.fetch_sub(unlogged, Ordering::Relaxed);
     }
@@ -152,8 +155,8 @@ impl Checkpoints {
     /// because a file from another store may have a higher sequence number.
     pub fn unsaved_changes(&self, data: &Data) -> u64 {
         let saved = self.saved.load(Ordering::Relaxed);
-        let last = data.last_version();
-        let unchanged = bookkeeping::unchanged_sequence_range(data);
+        let last = data.last_sequence();
+        let unchanged = bookkeeping::latest_bookkeeping_range(data);
         let saved = if unchanged.contains(&saved) { unchanged.end.min(last.0) } else { saved };
         last.0.abs_diff(saved).saturating_add(self.unlogged_changes())
     }
@@ -161,7 +164,7 @@ impl Checkpoints {
     /// Returns for how many seconds the current checkpoint has been running, if there is one.
     pub fn current_save_seconds(&self) -> Option<u64> {
         let began = self.is_in_progress().then(|| self.began.load(Ordering::Relaxed))?;
-        Some((clock::monotonic().as_millis() as u64).saturating_sub(began) / 1000)
+        Some((clock::monotonic_now().as_millis() as u64).saturating_sub(began) / 1000)
     }
 
     pub fn is_in_progress(&self) -> bool {
@@ -169,7 +172,7 @@ impl Checkpoints {
     }
 
     /// Returns whether the last save succeeded, or `true` if there has been none.
-    pub fn last_succeeded(&self) -> bool {
+    pub fn last_save_succeeded(&self) -> bool {
         self.failure.lock().is_none()
     }
 

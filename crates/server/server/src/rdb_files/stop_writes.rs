@@ -17,7 +17,7 @@ use crate::server::Server;
 const SETTING: &str = "stop-writes-on-bgsave-error";
 
 /// Logs a warning if `config` asks for writes on a full disk, which this server would refuse.
-pub(crate) fn warn_if_unmet(server: &Server, config: &Config) {
+pub(crate) fn warn_if_unsupported(server: &Server, config: &Config) {
     if is_unmet(server, config) {
         tracing::warn!(
             "`{SETTING} no` covers failed saves, but not a full disk: this server acknowledges only \
@@ -31,12 +31,15 @@ pub(crate) fn warn_if_unmet(server: &Server, config: &Config) {
 /// # Errors
 /// Fails if they ask for writes to continue while the disk is full, because those writes would
 /// still be rejected.
-pub(crate) fn check_change(server: &Server, pairs: &[(&[u8], &[u8])]) -> Result<(), SetError> {
+pub(crate) fn validate_config_set(
+    server: &Server,
+    pairs: &[(&[u8], &[u8])],
+) -> Result<(), SetError> {
     if !pairs.iter().any(|(name, _)| name.eq_ignore_ascii_case(SETTING.as_bytes())) {
         return Ok(());
     }
     let before = server.config.snapshot();
-    let after = before.preview_set(pairs)?;
+    let after = before.preview_config_set(pairs)?;
     let is_full = server.data.disk_space().is_ok_and(|space| space.fullness >= DiskFullness::Tight);
     if is_full && is_unmet(server, &after) {
         let why = "the disk is full or nearly full, and this server acknowledges only writes that are \
@@ -44,7 +47,7 @@ pub(crate) fn check_change(server: &Server, pairs: &[(&[u8], &[u8])]) -> Result<
         return Err(SetError::Failed { name: SETTING.to_owned(), why: why.to_owned() });
     }
     if !is_unmet(server, &before) {
-        warn_if_unmet(server, &after);
+        warn_if_unsupported(server, &after);
     }
     Ok(())
 }
@@ -53,6 +56,6 @@ pub(crate) fn check_change(server: &Server, pairs: &[(&[u8], &[u8])]) -> Result<
 /// server does not.
 fn is_unmet(server: &Server, config: &Config) -> bool {
     config.stop_writes_on_bgsave_error == Switch::No
-        && config.explicit_appendonly() != Some(Switch::Yes)
-        && !server.transience.is_active()
+        && config.configured_appendonly() != Some(Switch::Yes)
+        && !server.transience.is_transient()
 }

@@ -34,7 +34,7 @@ impl StoreCopy {
         StoreCopy { directory: data.directory().to_owned(), _lock: FOLDER_LOCK.lock() }
     }
 
-    pub fn link(&self, data: &Data) -> aryavarth::Result<()> {
+    pub fn hard_link_files(&self, data: &Data) -> aryavarth::Result<()> {
         data.copy_store(self.directory.join(FOLDER)).map(drop)
     }
 

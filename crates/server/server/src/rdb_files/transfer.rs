@@ -36,7 +36,7 @@ const MAX_TRANSFERS: usize = 8;
 ///
 /// # Errors
 /// Fails if there are too many transfers, or if a thread cannot be spawned.
-pub(crate) fn send(
+pub(crate) fn send_rdb(
     server: &Arc<Server>,
     client: &Arc<Client>,
     content: RdbContent,
@@ -74,10 +74,10 @@ fn write_rdb(
         dump.databases.clear();
     }
     let format = choose_rdb_format(&server.config.snapshot(), &dump, || Ok(()))?;
-    let now = clock::wall().as_secs().to_string();
+    let now = clock::wall_clock_now().as_secs().to_string();
     record_transfer(server, dump.header, u64::MAX);
     let written = dump.write_rdb(to, format, &[("ctime", &now)]);
-    record_transfer(server, dump.header, clock::wall().as_secs() + WRITE_DELAY);
+    record_transfer(server, dump.header, clock::wall_clock_now().as_secs() + WRITE_DELAY);
     Ok(written?.keys)
 }
 
@@ -86,12 +86,12 @@ fn write_rdb(
 fn record_transfer(server: &Server, header: RdbOriginHeader, until: u64) {
     let config = server.config.snapshot();
     let note = |known: &mut KnownFiles| {
-        known.record_if_sent(&dump_path(&config))?;
-        known.record_transfer(header, until);
+        known.record_if_downloaded(&dump_path(&config))?;
+        known.record_rdb_transfer(header, until);
         Ok(())
     };
-    if server.checkpoints.writes_files()
-        && !server.transience.is_active()
+    if server.checkpoints.is_file_saving_enabled()
+        && !server.transience.is_transient()
         && let Err(error) = own_files::update_known_files(&config, note)
     {
         tracing::warn!(%error, "failed to record the RDB transfer: if its file is placed in `dir`, it will be loaded at startup");

@@ -72,7 +72,7 @@ pub(crate) fn choose_disk(
     }
     // Ignore failures, because the directory is needed only for an explicit save.
     let _ = fs::create_dir_all(directory);
-    let place = TransientLocation::find(&**real, directory);
+    let place = TransientLocation::find_writable(&**real, directory);
     if matches!(place, TransientLocation::Memory) {
         config.segment_size = Bytes(config.segment_size.0.min(SEGMENT_SIZE_IN_MEMORY.0));
     }
@@ -82,25 +82,25 @@ pub(crate) fn choose_disk(
 /// Returns whether the directory contains a store for this configuration. A store with other file
 /// names does not count, because Redis would not read its files.
 fn has_own_store(config: &Config, sources: &ConfigSources) -> bool {
-    let Ok(present) = KvStore::folder(&OsDisk::new(), &config.dir) else { return true };
-    !matches!(instances::find_own_store(config, sources, present.as_deref()), Ok(None))
+    let Ok(present) = KvStore::find_store_folder(&OsDisk::new(), &config.dir) else { return true };
+    !matches!(instances::find_matching_store(config, sources, present.as_deref()), Ok(None))
         || config.dir.join(DURING_LOAD_FOLDER).exists()
 }
 
 /// Returns whether the directory contains any store. An unreadable directory is assumed to contain
 /// one.
 fn has_store(directory: &Path) -> bool {
-    !matches!(KvStore::folder(&OsDisk::new(), directory), Ok(None))
+    !matches!(KvStore::find_store_folder(&OsDisk::new(), directory), Ok(None))
         || directory.join(DURING_LOAD_FOLDER).exists()
 }
 
 /// Switches the server to transient mode, and returns the RDB file to [`load`], if any. Must be
 /// called before clients are served.
-pub(crate) fn prepare(server: &Server, disk: Arc<TransientDisk>) -> Option<PathBuf> {
+pub(crate) fn enter_transient_mode(server: &Server, disk: Arc<TransientDisk>) -> Option<PathBuf> {
     tracing::warn!(values_in = %disk.location(), "nothing is kept: `save` is empty, and `appendonly` is no");
     server.transience.mark_transient(disk);
     server.log.durability.set(Durability::Os);
-    server.search.stop_saving();
+    server.search.disable_persistence();
     let config = server.config.snapshot();
     let path = dump_path(&config);
     if own_files::files_with_data(&config).iter().any(|file| *file != path) {
@@ -120,19 +120,19 @@ pub(crate) fn load(server: &Arc<Server>, file: &Path) -> Result<(), LoadError> {
     if read_files(server, &[file.to_owned()])? == 0 {
         *server.transience.known_file.lock() = loaded;
     }
-    server.checkpoints.set_saved(server.data.last_version(), 0);
+    server.checkpoints.mark_saved_up_to(server.data.last_sequence(), 0);
     server.loading.end();
     Ok(())
 }
 
 /// Renames a complete, synced RDB file to `target`. An existing file is preserved first unless this
 /// server wrote it or loaded it completely.
-pub(super) fn install(server: &Server, written: &Path, target: &Path) -> io::Result<()> {
+pub(super) fn install_rdb(server: &Server, written: &Path, target: &Path) -> io::Result<()> {
     let mut known = server.transience.known_file.lock();
     let config = server.config.snapshot();
     let is_foreign = target.is_file() && fingerprint(target).ok() != *known;
     if is_foreign && config.keep_replaced_data == Switch::Yes {
-        own_files::preserve_originals(&config, &[target.to_owned()])?;
+        own_files::back_up_original_files(&config, &[target.to_owned()])?;
     }
     let saved = fingerprint(written)?;
     fs::rename(written, target)?;
@@ -161,17 +161,17 @@ pub(crate) fn make_durable(server: &Server, next: &Config) -> io::Result<()> {
         if has_store(&next.dir) || path.exists() {
             return Err(io::Error::other("the directory has the store of another server"));
         }
-        disk.claim_folder()?;
+        disk.create_and_lock_directory()?;
     }
     let proceed = || check_running(&server.data);
-    let mark = LoadMarker::set(&path)
+    let mark = LoadMarker::create(&path)
         .map_err(io::Error::other)
-        .inspect_err(|_| drop(disk.release_folder()))?;
+        .inspect_err(|_| drop(disk.remove_unused_directory()))?;
     if !disk.is_durable()
         && let Err(error) = disk.copy_files(&proceed)
     {
         // If this cleanup fails, the next startup removes what is left.
-        let _ = disk.release_folder().and_then(|()| mark.clear());
+        let _ = disk.remove_unused_directory().and_then(|()| mark.clear());
         return Err(error);
     }
     server.log.durability.set(next.durability);
@@ -180,7 +180,7 @@ pub(crate) fn make_durable(server: &Server, next: &Config) -> io::Result<()> {
     mark.clear()?;
     server.transience.mark_durable();
     own_files::take_ownership_of_files(next, server.config.sources());
-    server.search.resume_saving();
+    server.search.enable_persistence();
     tracing::info!(directory = %next.dir.display(), "persistence is now enabled");
     Ok(())
 }

@@ -75,29 +75,33 @@ pub(super) enum StoreState {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum StartupVerdict {
+pub(super) enum StartupAction {
     Continue,
     Load,
     Refuse,
 }
 
-pub(super) fn decide(files: RedisFilesState, role: Role, store: StoreState) -> StartupVerdict {
+pub(super) fn choose_startup_action(
+    files: RedisFilesState,
+    role: Role,
+    store: StoreState,
+) -> StartupAction {
     use RedisFilesState::*;
     match (files, role, store) {
-        (Unchanged, ..) | (EarlierState, _, StoreState::Unlisted) => StartupVerdict::Continue,
-        (Removed | PartlyRemoved | Rewritten, Role::Node, _) => StartupVerdict::Continue,
-        (_, Role::Node, _) => StartupVerdict::Refuse,
+        (Unchanged, ..) | (EarlierState, _, StoreState::Unlisted) => StartupAction::Continue,
+        (Removed | PartlyRemoved | Rewritten, Role::Node, _) => StartupAction::Continue,
+        (_, Role::Node, _) => StartupAction::Refuse,
         (Removed | PartlyRemoved, _, StoreState::Copied | StoreState::Unlisted) => {
-            StartupVerdict::Continue
+            StartupAction::Continue
         }
-        (Removed, _, StoreState::Saved | StoreState::Empty) => StartupVerdict::Load,
-        (Removed | PartlyRemoved | Unclear, ..) => StartupVerdict::Refuse,
+        (Removed, _, StoreState::Saved | StoreState::Empty) => StartupAction::Load,
+        (Removed | PartlyRemoved | Unclear, ..) => StartupAction::Refuse,
         (_, _, StoreState::Saved | StoreState::SavedCopy | StoreState::Empty) => {
-            StartupVerdict::Load
+            StartupAction::Load
         }
-        (OfRedis | LaterState, ..) => StartupVerdict::Refuse,
-        (_, _, StoreState::InPlace) => StartupVerdict::Load,
-        (_, _, StoreState::Copied | StoreState::Unlisted) => StartupVerdict::Refuse,
+        (OfRedis | LaterState, ..) => StartupAction::Refuse,
+        (_, _, StoreState::InPlace) => StartupAction::Load,
+        (_, _, StoreState::Copied | StoreState::Unlisted) => StartupAction::Refuse,
     }
 }
 
@@ -123,7 +127,9 @@ mod tests {
             (RedisFilesState::Removed, "LRLCRC", "CCCCCC"),
         ] {
             for (role, expected) in [(Role::Single, single), (Role::Node, node)] {
-                let letter = |store| format!("{:?}", decide(files, role, store))[..1].to_owned();
+                let letter = |store| {
+                    format!("{:?}", choose_startup_action(files, role, store))[..1].to_owned()
+                };
                 assert_eq!(stores.map(letter).concat(), expected, "{files:?} {role:?}");
             }
         }

@@ -14,7 +14,7 @@ use aryavarth_types::{integer, rdb};
 use aryavarth_write_path::EncodedCommands;
 
 use super::mark::{self, ReplacementMarker, ReplacementPhase};
-use super::step::PhaseAuthority;
+use super::step::ReplacementWritePermit;
 use crate::catalog::{check_size, parse_index_entry};
 use crate::proxy::replay;
 use crate::rdb_files::{CommandApplier, RejectedCommand};
@@ -47,8 +47,8 @@ impl<'s> StagingLoader<'s> {
             staging,
             ReplacementPhase::Staging,
         );
-        let duty = PhaseAuthority { server, mark: mark.clone() };
-        let applier = replay::applier(server, database.staged(), duty);
+        let duty = ReplacementWritePermit { server, mark: mark.clone() };
+        let applier = replay::open_command_applier(server, database.staged(), duty);
         Ok(StagingLoader {
             server,
             staging,

@@ -19,7 +19,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
 use super::ENDED;
-use crate::loading::{ClientAccess, LoadingState, MarkParts};
+use crate::loading::{ClientAccess, EncodedReplacementMarker, LoadingState};
 use crate::server::Server;
 use crate::topology_settings;
 
@@ -47,7 +47,7 @@ impl ReplacementMarker {
         ReplacementMarker {
             id: staging.id(),
             phase,
-            owner: this_node(cluster),
+            owner: local_node_id(cluster),
             catalog: Arc::default(),
         }
     }
@@ -84,12 +84,12 @@ impl ReplacementMarker {
         format!("{} {}", self.phase.as_str(), self.id)
     }
 
-    pub fn text(&self) -> String {
+    pub fn encode(&self) -> String {
         let (header, catalog) = self.to_parts();
         format!("{header} {catalog}")
     }
 
-    fn to_parts(&self) -> MarkParts {
+    fn to_parts(&self) -> EncodedReplacementMarker {
         (format!("{} {}", self.name(), self.owner.0), Arc::clone(&self.catalog))
     }
 
@@ -98,7 +98,7 @@ impl ReplacementMarker {
         ReplacementMarker::of_parts((header.to_owned(), Arc::new(catalog.to_owned())))
     }
 
-    fn of_parts((header, catalog): MarkParts) -> Option<ReplacementMarker> {
+    fn of_parts((header, catalog): EncodedReplacementMarker) -> Option<ReplacementMarker> {
         let mut words = header.split(' ').skip(1);
         Some(ReplacementMarker {
             phase: ReplacementPhase::from_marker(header.as_bytes())?,
@@ -109,7 +109,7 @@ impl ReplacementMarker {
     }
 }
 
-pub(super) fn this_node(cluster: Option<&ClusterHandle>) -> NodeId {
+pub(super) fn local_node_id(cluster: Option<&ClusterHandle>) -> NodeId {
     cluster.and_then(|it| it.views.latest_view().myself).unwrap_or(NodeId(0))
 }
 
@@ -118,7 +118,7 @@ pub(super) fn this_node(cluster: Option<&ClusterHandle>) -> NodeId {
 ///
 /// # Errors
 /// Fails if the marker is corrupt.
-pub(super) fn read_stored(data: &Data, loading: &LoadingState) -> CommandResult {
+pub(super) fn load_stored_marker(data: &Data, loading: &LoadingState) -> CommandResult {
     let stored = data.databases().staging_keyspace(Database::FIRST).map(|it| it.get(REPLACEMENT));
     let mark = match stored.transpose()?.flatten() {
         Some(stored) => {
@@ -155,7 +155,7 @@ pub(super) fn enforce_current_phase(server: &Server) -> Option<ReplacementMarker
         // Unblock waiting clients now. Otherwise the moved keys would wake `BLPOP` and similar
         // commands before the dataset is complete.
         for client in server.clients.all() {
-            server.workers.unblock(&client, UnblockReply::StateChanged);
+            server.workers.unblock_client(&client, UnblockReply::StateChanged);
         }
     }
     mark
@@ -165,15 +165,15 @@ pub(super) fn enforce_current_phase(server: &Server) -> Option<ReplacementMarker
 ///
 /// # Errors
 /// Fails if the marker is no longer `old`, or if it cannot be written.
-pub(super) fn replace(
+pub(super) fn compare_and_swap_marker(
     server: &Arc<Server>,
     old: Option<&ReplacementMarker>,
     new: Option<&ReplacementMarker>,
 ) -> CommandResult {
     match &server.cluster {
         Some(cluster) => {
-            let old = old.map(ReplacementMarker::text);
-            let new = new.map(ReplacementMarker::text);
+            let old = old.map(ReplacementMarker::encode);
+            let new = new.map(ReplacementMarker::encode);
             topology_settings::compare_and_swap(cluster, REPLACEMENT_SETTING, old, new)?;
         }
         None => replace_stored(&server.data, &server.loading, old, new)?,
@@ -196,14 +196,14 @@ fn replace_stored(
         let mut batch = WriteBatch::new();
         batch.in_keyspace(Database::FIRST.staged().keyspace_number());
         match new.filter(|mark| mark.phase.is_committed()) {
-            Some(mark) => batch.set(REPLACEMENT, mark.text()),
+            Some(mark) => batch.set(REPLACEMENT, mark.encode()),
             None => batch.remove(REPLACEMENT),
         };
         // Replacing the dataset with an empty one only frees space, so its marker may be written to
         // the reserved disk space. A replica relies on this to delete its data after an incoming
         // snapshot has filled the disk.
-        if loading.claimed_staging().is_some_and(|staging| staging.total_bytes() == 0) {
-            batch.set_claim(SpaceClaim::Remove);
+        if loading.active_staged_dataset().is_some_and(|staging| staging.total_bytes() == 0) {
+            batch.set_space_claim(SpaceClaim::Remove);
         }
         data.commit_locked(batch, Vec::new())?;
         *loading.stored_mark.lock() = new.map(ReplacementMarker::to_parts);
@@ -223,7 +223,9 @@ pub(super) fn check_marker_is_current(
     mark: &ReplacementMarker,
 ) -> CommandResult {
     match cluster {
-        Some(cluster) => topology_settings::confirm(cluster, REPLACEMENT_SETTING, mark.text()),
+        Some(cluster) => {
+            topology_settings::confirm_with_leader(cluster, REPLACEMENT_SETTING, mark.encode())
+        }
         None if ReplacementMarker::current(cluster, loading).as_ref() == Some(mark) => Ok(()),
         None => Err(ENDED),
     }
@@ -250,7 +252,7 @@ mod tests {
                 &ReplacementMarker::of_parts(mark.to_parts()).unwrap().catalog,
                 &mark.catalog
             ));
-            assert_eq!(ReplacementMarker::parse(&mark.text()), Some(mark));
+            assert_eq!(ReplacementMarker::parse(&mark.encode()), Some(mark));
         }
         for text in ["", "moving 1 2", "moving x 2 ", "other 1 2 "] {
             assert_eq!(ReplacementMarker::parse(text), None, "{text:?}");

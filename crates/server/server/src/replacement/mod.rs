@@ -39,11 +39,11 @@ use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_node::ClusterHandle;
 use aryavarth_settings::{LiveConfig, Switch};
 use aryavarth_topology::Database;
-use aryavarth_types::catalog::IfExists;
+use aryavarth_types::catalog::ConflictPolicy;
 
 pub(crate) use self::loader::StagingLoader;
 use self::mark::{ReplacementMarker, ReplacementPhase};
-use crate::catalog::{Catalog, check_cluster_size};
+use crate::catalog::{Catalog, check_size_for_cluster};
 use crate::loading::LoadingState;
 use crate::scripting::functions::LibraryOrigin;
 use crate::server::Server;
@@ -59,7 +59,7 @@ const ENDED: CommandError =
     CommandError::text("ERR The replacement of the data has ended; the old data stays");
 
 /// Creates the state of a new replacement, with a random id.
-pub(crate) fn new_staging() -> Arc<StagedDataset> {
+pub(crate) fn new_staged_dataset() -> Arc<StagedDataset> {
     Arc::new(StagedDataset::new(aryavarth_keyspace::random::random()))
 }
 
@@ -80,9 +80,9 @@ pub(crate) fn begin(
     mut keeps_waiting: impl FnMut() -> bool,
 ) -> CommandResult {
     while ReplacementMarker::current(server.cluster.as_deref(), &server.loading).is_some()
-        || !server.loading.claim_staging(staging)
+        || !server.loading.try_reserve_staging(staging)
     {
-        if !keeps_waiting() || server.data.shutdown().is_requested_within(TICK) {
+        if !keeps_waiting() || server.data.shutdown_signal().wait_timeout(TICK) {
             staging.end();
             return Err(BUSY);
         }
@@ -97,12 +97,12 @@ fn prepare(server: &Arc<Server>, staging: &StagedDataset) -> CommandResult {
         staging,
         ReplacementPhase::Preparing,
     );
-    mark::replace(server, None, Some(&preparing))?;
+    mark::compare_and_swap_marker(server, None, Some(&preparing))?;
     // Wait for jobs that started before clients became read-only, because they may still write.
-    server.jobs.writing_jobs().wait_until_finished();
+    server.jobs.pending_write_jobs().wait_until_finished();
     await_propagation(&server.data);
     step::run_on_all_shards(server, &preparing)?;
-    mark::replace(
+    mark::compare_and_swap_marker(
         server,
         Some(&preparing),
         Some(&ReplacementMarker::for_this_node(
@@ -145,13 +145,13 @@ fn mark_committed(server: &Arc<Server>, staging: &StagedDataset) -> CommandResul
         staging,
         ReplacementPhase::Staging,
     );
-    let catalog = compile(&server.config, staging)?.to_stored()?;
+    let catalog = compile(&server.config, staging)?.serialize()?;
     let new = old.with_phase(ReplacementPhase::Removing).with_catalog(&catalog);
     if server.cluster.is_some() {
-        check_cluster_size(&catalog)?;
+        check_size_for_cluster(&catalog)?;
     }
     check_room(&server.data, staging)?;
-    mark::replace(server, Some(&old), Some(&new)).map_err(|error| {
+    mark::compare_and_swap_marker(server, Some(&old), Some(&new)).map_err(|error| {
         CommandError::new(format!(
             "UNKNOWN The commit has failed, so the server has all old data or all new data: {error}"
         ))
@@ -163,7 +163,7 @@ fn mark_committed(server: &Arc<Server>, staging: &StagedDataset) -> CommandResul
 fn check_room(data: &Data, staging: &StagedDataset) -> CommandResult {
     let is_recorded_here = data.change_stream().is_some() && !data.is_sharded();
     let recorded = if is_recorded_here { staging.total_bytes() } else { 0 };
-    let needed = staging.longest_command() + recorded;
+    let needed = staging.max_command_size() + recorded;
     let free = data.disk_space()?.free;
     if needed <= free {
         return Ok(());
@@ -177,7 +177,7 @@ fn check_room(data: &Data, staging: &StagedDataset) -> CommandResult {
 fn compile(config: &LiveConfig, staging: &StagedDataset) -> Result<Catalog, CommandError> {
     let mut catalog = Catalog::default();
     for entry in staging.catalog_entries().iter() {
-        match catalog.add(config, entry, IfExists::Replace, LibraryOrigin::Stored) {
+        match catalog.add(config, entry, ConflictPolicy::Replace, LibraryOrigin::Stored) {
             Err(error) if config.snapshot().skip_unreadable == Switch::Yes => {
                 tracing::warn!(%error, "skipped a function library or search index");
             }
@@ -194,12 +194,12 @@ pub(crate) fn abort(server: &Server, staging: &StagedDataset) {
 }
 
 /// Answers clients with `-LOADING` until [`resume_serving_dataset`].
-pub(crate) fn withhold_dataset(server: &Server) {
-    server.loading.withhold_dataset();
+pub(crate) fn suspend_serving_dataset(server: &Server) {
+    server.loading.suspend_serving_dataset();
     mark::enforce_current_phase(server);
 }
 
-/// Serves clients again, if the data was [withheld](LoadingState::withhold_dataset).
+/// Serves clients again, if the data was [withheld](LoadingState::suspend_serving_dataset).
 pub(crate) fn resume_serving_dataset(server: &Server) {
     server.loading.resume_serving_dataset();
     mark::enforce_current_phase(server);
@@ -207,14 +207,14 @@ pub(crate) fn resume_serving_dataset(server: &Server) {
 
 /// Waits until a standalone server has discarded the data staged by an abandoned load, so that
 /// clients can write.
-pub(crate) fn await_discarded(server: &Server) {
+pub(crate) fn wait_until_staging_discarded(server: &Server) {
     let is_staged = |mark: ReplacementMarker| {
         matches!(mark.phase, ReplacementPhase::Preparing | ReplacementPhase::Staging)
     };
-    while server.loading.claimed_staging().is_none()
+    while server.loading.active_staged_dataset().is_none()
         && mark::enforce_current_phase(server).is_some_and(is_staged)
     {
-        if server.data.shutdown().is_requested_within(TICK) {
+        if server.data.shutdown_signal().wait_timeout(TICK) {
             return;
         }
     }
@@ -228,7 +228,7 @@ fn await_end(server: &Server, staging: &StagedDataset, mut heartbeat: impl FnMut
     };
     while mark::enforce_current_phase(server).is_some_and(is_running) {
         heartbeat();
-        if server.data.shutdown().is_requested_within(TICK) {
+        if server.data.shutdown_signal().wait_timeout(TICK) {
             return false;
         }
     }
@@ -237,6 +237,6 @@ fn await_end(server: &Server, staging: &StagedDataset, mut heartbeat: impl FnMut
 
 fn await_propagation(data: &Data) {
     if data.cluster().is_some() {
-        data.shutdown().is_requested_within(PROPAGATION_DELAY);
+        data.shutdown_signal().wait_timeout(PROPAGATION_DELAY);
     }
 }

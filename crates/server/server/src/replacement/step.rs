@@ -7,14 +7,14 @@ use aryavarth::{Keyspace, WriteBatch};
 use aryavarth_keyspace::Data;
 use aryavarth_keyspace::databases::copy_entry;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_keyspace::handles::all_keys::{self, LedShards};
+use aryavarth_keyspace::handles::all_keys::{self, LeaderShards};
 use aryavarth_resp::cmd;
 use aryavarth_settings::Switch;
 use aryavarth_topology::Database;
 
 use super::TICK;
 use super::mark::{self, ReplacementMarker, ReplacementPhase};
-use crate::proxy::replay::{ShardLeaders, WriteAuthority};
+use crate::proxy::replay::{ShardLeaders, WritePermit};
 use crate::server::Server;
 
 /// Maximum total size of the keys and values moved in one batch, in bytes. A larger value is moved
@@ -27,12 +27,12 @@ const STILL_READ: CommandError = CommandError::text("TRYAGAIN A command still re
 const STOPS: CommandError = CommandError::text("TRYAGAIN The server stops");
 
 /// Permits requests to other shard leaders only while the replacement remains in this phase.
-pub(super) struct PhaseAuthority<'s> {
+pub(super) struct ReplacementWritePermit<'s> {
     pub server: &'s Server,
     pub mark: ReplacementMarker,
 }
 
-impl WriteAuthority for PhaseAuthority<'_> {
+impl WritePermit for ReplacementWritePermit<'_> {
     fn check(&self) -> Result<(), String> {
         mark::check_marker_is_current(
             self.server.cluster.as_deref(),
@@ -43,7 +43,7 @@ impl WriteAuthority for PhaseAuthority<'_> {
     }
 
     fn has_ended(&self) -> bool {
-        self.server.data.shutdown().is_requested()
+        self.server.data.shutdown_signal().is_requested()
             || ReplacementMarker::current(self.server.cluster.as_deref(), &self.server.loading)
                 .as_ref()
                 != Some(&self.mark)
@@ -52,12 +52,12 @@ impl WriteAuthority for PhaseAuthority<'_> {
 
 /// Performs the work of the marker's phase on all shards.
 pub(super) fn run_on_all_shards(server: &Arc<Server>, mark: &ReplacementMarker) -> CommandResult {
-    let duty = PhaseAuthority { server, mark: mark.clone() };
+    let duty = ReplacementWritePermit { server, mark: mark.clone() };
     let Some(leaders) = ShardLeaders::for_server(server, duty) else {
-        return run(server, mark, &all_keys::all_shards(&server.data));
+        return run(server, mark, &all_keys::all_shard_descriptors(&server.data));
     };
     let request = cmd("REPLACEDATA").arg("STEP").arg(mark.name());
-    leaders.send_to_each(&request, Database::FIRST).map_err(CommandError::from_reason)
+    leaders.send_to_each_leader(&request, Database::FIRST).map_err(CommandError::from_reason)
 }
 
 /// Performs a replacement step requested by another node.
@@ -76,17 +76,17 @@ pub(crate) fn run_requested_step(
 
 fn run(server: &Arc<Server>, mark: &ReplacementMarker, shards: &[Vec<u8>]) -> CommandResult {
     let views = &server.loading.views;
-    while views.is_earlier_view_pinned() {
-        if server.data.shutdown().is_requested_within(TICK) {
+    while views.is_older_view_pinned() {
+        if server.data.shutdown_signal().wait_timeout(TICK) {
             return Err(STOPS);
         }
     }
     server.data.with_all_keys_locked(|| {
         // A transaction may have started its job while this thread waited for the lock.
-        if views.is_earlier_view_pinned() {
+        if views.is_older_view_pinned() {
             return Err(STILL_READ);
         }
-        let led = LedShards::requiring(&server.data, shards)?;
+        let led = LeaderShards::capture_with_required_shards(&server.data, shards)?;
         // Confirm the phase under the lock, so that a delayed request cannot delete keys that a
         // later phase has already moved. The phase cannot advance while this node holds the lock
         // and remains the leader.
@@ -117,18 +117,18 @@ fn run_and_invalidate(server: &Server, work: impl FnOnce() -> CommandResult) -> 
     server.notifier.with_flush_invalidation(work)
 }
 
-fn remove(data: &Data, led: &LedShards, databases: &[Database]) -> CommandResult {
+fn remove(data: &Data, led: &LeaderShards, databases: &[Database]) -> CommandResult {
     // A corrupt record needs only a warning, because its key is being deleted and nothing can read
     // it again.
-    if let Some(error) = all_keys::remove_from_led_shards(data, led, databases)? {
+    if let Some(error) = all_keys::clear_leader_shards(data, led, databases)? {
         tracing::warn!(%error, "corrupt record among the replaced data");
     }
     Ok(())
 }
 
-fn move_staged(data: &Data, led: &LedShards, staged: &[Database]) -> CommandResult {
+fn move_staged(data: &Data, led: &LeaderShards, staged: &[Database]) -> CommandResult {
     let move_key = |from: &Keyspace, key: &[u8], batch: &mut WriteBatch| {
-        if data.shutdown().is_requested() {
+        if data.shutdown_signal().is_requested() {
             return Err(STOPS);
         }
         let to = data.databases().keyspace(Database(from.number().0).unstaged()).number();

@@ -31,9 +31,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 ///
 /// # Errors
 /// Fails if the state of that replacement cannot be read.
-pub(crate) fn resume(server: &Server) -> CommandResult {
+pub(crate) fn restore_client_restrictions(server: &Server) -> CommandResult {
     if server.cluster.is_none() {
-        mark::read_stored(&server.data, &server.loading)?;
+        mark::load_stored_marker(&server.data, &server.loading)?;
     }
     mark::enforce_current_phase(server);
     Ok(())
@@ -60,7 +60,7 @@ pub(crate) fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
                         RETRY_DELAY
                     }
                 };
-            if server.data.shutdown().is_requested_within(pause) {
+            if server.data.shutdown_signal().wait_timeout(pause) {
                 return;
             }
         }
@@ -91,14 +91,18 @@ fn advance(server: &Arc<Server>, mark: &ReplacementMarker) -> CommandResult {
             step::run_on_all_shards(server, mark)?;
             server.catalog.apply_change(&server.data, &server.primary, |catalog| {
                 mark::check_marker_is_current(server.cluster.as_deref(), &server.loading, mark)?;
-                *catalog = Catalog::from_stored(&server.config, &mark.catalog()?)?;
+                *catalog = Catalog::deserialize(&server.config, &mark.catalog()?)?;
                 Ok(())
             })?;
             tracing::info!(seconds = server.loading.elapsed_seconds(), "data replaced");
             None
         }
     };
-    mark::replace(server, Some(mark), next.map(|phase| mark.with_phase(phase)).as_ref())
+    mark::compare_and_swap_marker(
+        server,
+        Some(mark),
+        next.map(|phase| mark.with_phase(phase)).as_ref(),
+    )
 }
 
 fn runs_steps(cluster: Option<&ClusterHandle>) -> bool {
@@ -113,8 +117,8 @@ fn is_abandoned(
     config: &LiveConfig,
     mark: &ReplacementMarker,
 ) -> bool {
-    if mark.owner == mark::this_node(cluster) {
-        let claimed = loading.claimed_staging().filter(|staging| staging.id() == mark.id);
+    if mark.owner == mark::local_node_id(cluster) {
+        let claimed = loading.active_staged_dataset().filter(|staging| staging.id() == mark.id);
         return claimed.is_none_or(|staging| end_if_silent(config, &staging));
     }
     let Some(cluster) = cluster.filter(|_| runs_steps(cluster)) else {
@@ -129,7 +133,7 @@ fn is_abandoned(
 /// clients read-only. Returns whether the replacement has ended.
 fn end_if_silent(config: &LiveConfig, staging: &StagedDataset) -> bool {
     let timeout = config.snapshot().repl_timeout.duration();
-    if staging.is_idle_for(timeout, clock::monotonic()) {
+    if staging.is_idle_for(timeout, clock::monotonic_now()) {
         tracing::warn!(
             seconds = timeout.as_secs(),
             "restore timed out: its client has been idle for longer than repl-timeout"

@@ -25,7 +25,7 @@ const LONG_COMMAND: usize = 4 << 20;
 
 /// What a restore does with a key that the server refuses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OnRejectedKey {
+pub enum RejectedKeyPolicy {
     Fail,
     /// Skip the key and restore the others.
     Skip,
@@ -72,7 +72,7 @@ fn database_at(words: Args<'_>, index: usize) -> Option<u16> {
 pub(super) struct RestoreWriter<'s> {
     server: &'s Server,
     applier: CommandApplier<'static>,
-    on_refusal: OnRejectedKey,
+    on_refusal: RejectedKeyPolicy,
     /// The selected database.
     database: u16,
     /// Number of commands added so far, which is passed to the applier as the next command's
@@ -86,7 +86,7 @@ pub(super) struct RestoreWriter<'s> {
 }
 
 impl<'s> RestoreWriter<'s> {
-    pub fn open(server: &'s Server, on_refusal: OnRejectedKey) -> Result<RestoreWriter<'s>> {
+    pub fn open(server: &'s Server, on_refusal: RejectedKeyPolicy) -> Result<RestoreWriter<'s>> {
         Ok(RestoreWriter {
             server,
             applier: CommandApplier::open(&server.workers).map_err(failed)?,
@@ -100,10 +100,10 @@ impl<'s> RestoreWriter<'s> {
     }
 
     /// Queues an encoded command. A returned error may come from an earlier command.
-    pub fn run(&mut self, database: u16, command: Vec<u8>) -> Result<()> {
+    pub fn enqueue_command(&mut self, database: u16, command: Vec<u8>) -> Result<()> {
         check_command(&mut Decoder::default(), &command)?;
         if std::mem::replace(&mut self.database, database) != database {
-            self.add(cmd("SELECT").number_arg(database.into()).packed())?;
+            self.add(cmd("SELECT").number_arg(database.into()).to_resp_bytes())?;
         }
         let in_flight = usize::from(command.len() < LONG_COMMAND);
         self.add(command)?;
@@ -137,13 +137,13 @@ impl<'s> RestoreWriter<'s> {
     }
 
     /// Waits for all commands, and deletes the corrupt keys. Returns a message for each of them.
-    pub fn remove_skipped(&mut self) -> Result<Vec<String>> {
+    pub fn delete_skipped_keys(&mut self) -> Result<Vec<String>> {
         self.flush(0)?;
-        self.on_refusal = OnRejectedKey::Fail;
+        self.on_refusal = RejectedKeyPolicy::Fail;
         let mut messages = Vec::new();
         for ((database, key), error) in std::mem::take(&mut self.corrupt) {
             messages.push(message(database, &key, &error));
-            self.run(database, cmd("DEL").arg(key).packed())?;
+            self.enqueue_command(database, cmd("DEL").arg(key).to_resp_bytes())?;
         }
         self.flush(0).map(|()| messages)
     }
@@ -163,7 +163,7 @@ impl<'s> RestoreWriter<'s> {
             (Some(refused), None) => return Err(failed(refused.error)),
             (Some(refused), _) if !refused.is_permanent() => return Err(failed(refused.error)),
             (Some(refused), Some(((database, key), _)))
-                if self.on_refusal == OnRejectedKey::Fail =>
+                if self.on_refusal == RejectedKeyPolicy::Fail =>
             {
                 return Err(Error::Key(message(*database, key, &refused.error)));
             }

@@ -1,6 +1,6 @@
 //! Logs which client has changed settings, users or the topology, and with which outcome.
 
-use aryavarth_acl::spec::{CommandSpec, Properties, SpecialCommand};
+use aryavarth_acl::spec::{CommandProperties, CommandSpec, SpecialCommand};
 use aryavarth_connections::stats::CommandOutcome;
 use aryavarth_connections::stats::event_log::AuditedCommand;
 use aryavarth_keyspace::handles::context::DeferredWork;
@@ -18,7 +18,8 @@ const MAX_BYTES: usize = 128;
 #[cold]
 pub(super) fn record(cx: &mut ServerContext<'_, '_>, args: Args<'_>, outcome: CommandOutcome) {
     let command = cx.spec.full_name;
-    if cx.session.request_origin().is_trusted() || !cx.spec.has(Properties::AUDITED) {
+    if cx.session.request_origin().is_trusted() || !cx.spec.has_property(CommandProperties::AUDITED)
+    {
         return;
     }
     let client = cx.session.client();

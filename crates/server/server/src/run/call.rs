@@ -4,12 +4,12 @@
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_acl::spec::{CommandSpec, SpecialCommand};
 use aryavarth_keyspace::error::{
-    CommandError, CommandResult, LONG_REPLY_OF_WRITE, NO_MEMORY, RestartReason, WRONG_LENGTH,
+    CommandError, CommandResult, NO_MEMORY, RestartReason, WRITE_REPLY_TOO_LONG, WRONG_LENGTH,
 };
 use aryavarth_keyspace::handles::context::{CommandMode, Visibility};
 use aryavarth_keyspace::handles::copies::{ITEM_MEMORY_OVERHEAD, argument_copy_bytes};
-use aryavarth_keyspace::handles::work::{MAX_ARGUMENTS_ON_WORKER, exceed_worker_limits};
-use aryavarth_resp::{Args, Reply, ReplySavepoint, is_one_reply};
+use aryavarth_keyspace::handles::work::{MAX_ARGUMENTS_ON_WORKER, exceeds_worker_limits};
+use aryavarth_resp::{Args, Reply, ReplySavepoint, is_single_reply};
 
 use super::{ResolvedCommand, audit, long_commands, observers};
 use crate::jobs::Job;
@@ -30,7 +30,8 @@ impl ServerContext<'_, '_> {
     ) -> CommandResult {
         let began = self.turn.begin_nested_timing();
         let result = work(self);
-        if !matches!(result, Err(CommandError::Again(_))) && self.turn.access.is_new_event() {
+        if !matches!(result, Err(CommandError::Again(_))) && self.turn.access.register_stats_event()
+        {
             self.turn.record_command(self.session, spec, args, (&result).into());
         }
         self.turn.began = began;
@@ -39,7 +40,7 @@ impl ServerContext<'_, '_> {
 
     /// Counts an error from a command nested in this transaction or script.
     pub(super) fn count_error(&mut self, text: &str) {
-        if self.turn.access.is_new_event() {
+        if self.turn.access.register_stats_event() {
             self.turn.stats.record_error(text);
         }
     }
@@ -62,7 +63,7 @@ impl ServerContext<'_, '_> {
             false => part.run(args, reply),
         };
         if let Some(batch) = part.call.depends {
-            self.call.depend_on(batch);
+            self.call.add_commit_dependency(batch);
         }
         if entry.0.is_about_all_keys {
             // Refresh the reader's timestamp. A keyspace-wide command uses the current time, and
@@ -84,10 +85,11 @@ impl ServerContext<'_, '_> {
         }
         let start = reply.buffer().len();
         let mark = reply.savepoint();
-        let is_usual = !exceed_worker_limits([args]) && !self.session.wait_state().has_fetched();
+        let is_usual =
+            !exceeds_worker_limits([args]) && !self.session.wait_state().has_fetched_from_disk();
         let mut result =
-            if is_usual { self.call(args, reply) } else { self.call_or_move(args, reply) };
-        if self.turn.access.attempt().had_cache_miss() {
+            if is_usual { self.call_handler(args, reply) } else { self.call_or_move(args, reply) };
+        if self.turn.access.non_blocking_attempt().had_cache_miss() {
             return Err(RestartReason::Records.into());
         }
         if let Err(CommandError::Again(needs)) = result {
@@ -96,8 +98,8 @@ impl ServerContext<'_, '_> {
                 return result;
             }
             reply.roll_back_to(mark);
-            self.turn.access.restart_memory();
-            result = long_commands::start(self, args, reply);
+            self.turn.access.reset_memory_meter();
+            result = long_commands::offload_command(self, args, reply);
         }
         if result.is_ok()
             && !reply.is_truncated()
@@ -129,20 +131,20 @@ impl ServerContext<'_, '_> {
     /// # Errors
     /// Returns the handler's error, or an error if one of its writes was rejected and omitted.
     #[inline(always)]
-    pub(crate) fn call(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
+    pub(crate) fn call_handler(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
         let result = match self.handler {
             Handler::Data(handler) if self.spec.flags.contains(Flags::WRITE) => {
                 let mark = reply.savepoint();
                 let mut context = self.data_context();
-                context.begin(args)?;
+                context.begin_command(args)?;
                 // Let the reply overdraw the memory budget. Otherwise the command's own copy of a
                 // large element would leave no room for the reply, and the element could never be
                 // popped.
                 let result = reply.with_doubled_budget(|reply| {
                     context.run_catching_panics(|cx| handler(cx, args, reply))
                 });
-                let result = context.finish(result);
-                reply.truncate_if_over_budget(self.turn.access.memory_taken());
+                let result = context.finish_command(result);
+                reply.truncate_if_over_budget(self.turn.access.charged_memory_bytes());
                 match self.is_reply_undeliverable(reply) && result.is_ok() {
                     true => self.undo_for_reply(reply, mark),
                     false => result,
@@ -150,14 +152,14 @@ impl ServerContext<'_, '_> {
             }
             Handler::Data(handler) => {
                 let mut context = self.data_context();
-                context.begin(args)?;
+                context.begin_command(args)?;
                 let result = context.run_catching_panics(|cx| handler(cx, args, reply));
-                context.finish(result)
+                context.finish_command(result)
             }
             Handler::Server(handler) => {
-                self.data_context().begin(args)?;
+                self.data_context().begin_command(args)?;
                 let result = handler(self, args, reply);
-                self.data_context().finish(result)
+                self.data_context().finish_command(result)
             }
         };
         if let Some(deferred) = self.call.deferred.take() {
@@ -186,7 +188,7 @@ impl ServerContext<'_, '_> {
         // Do not wait for the open batch: it may be empty after the rollback, and an empty batch
         // never completes.
         self.call.depends = None;
-        Err(LONG_REPLY_OF_WRITE)
+        Err(WRITE_REPLY_TOO_LONG)
     }
 
     /// Runs a command that has a large request or has had cache misses, moving it to another thread
@@ -199,31 +201,31 @@ impl ServerContext<'_, '_> {
             && !self.spec.is_about_all_keys;
         let keeps_missing = waiting.has_reached_fetch_limit() && needs_no_session;
         let mut data = self.data_context();
-        if data.work_budget().has_long_request(args)
-            || keeps_missing && data.work_budget().is_movable()
+        if data.work_budget().is_large_request(args)
+            || keeps_missing && data.work_budget().is_command_offloadable()
         {
-            long_commands::start(self, args, reply)
+            long_commands::offload_command(self, args, reply)
         } else if args.len() > MAX_ARGUMENTS_ON_WORKER {
-            self.call_with_many_arguments(args, reply)
+            self.call_with_argument_accounting(args, reply)
         } else {
-            self.call(args, reply)
+            self.call_handler(args, reply)
         }
     }
 
-    /// Like [`call`](ServerContext::call), but also charges for the lists and tables that the
+    /// Like [`call_handler`](ServerContext::call_handler), but also charges for the lists and tables that the
     /// command builds from its arguments.
     #[cold]
-    pub(crate) fn call_with_many_arguments(
+    pub(crate) fn call_with_argument_accounting(
         &mut self,
         args: Args<'_>,
         reply: &mut Reply<'_>,
     ) -> CommandResult {
-        let mut charge = self.server().data.start_memory_charge(self.session.request_origin());
+        let mut charge = self.server().data.new_memory_charge(self.session.request_origin());
         // As with the copies of a large write, this memory is not charged when `maxmemory-clients`
         // is set.
         let is_free = self.server().config.hot_settings().max_client_memory().is_some();
         match is_free || charge.try_charge(args.len() * ITEM_MEMORY_OVERHEAD) {
-            true => self.call(args, reply),
+            true => self.call_handler(args, reply),
             false => Err(NO_MEMORY),
         }
     }
@@ -231,11 +233,11 @@ impl ServerContext<'_, '_> {
     /// Runs a nested write command, and charges for what it adds to the batch if that exceeds its
     /// arguments.
     fn run_writing_part(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-        let before = self.queue().open_batch_bytes();
+        let before = self.lock_write_queue().open_batch_bytes();
         let result = self.run(args, reply);
-        let added = self.queue().open_batch_bytes().saturating_sub(before);
+        let added = self.lock_write_queue().open_batch_bytes().saturating_sub(before);
         if added > SMALL_WRITE && (self.turn.runs_script || added > self.covered_copies(args)) {
-            self.turn.access.restart_memory();
+            self.turn.access.reset_memory_meter();
             self.turn.unit.memory_charge().force_charge(added);
         }
         result
@@ -259,6 +261,6 @@ impl ServerContext<'_, '_> {
         // been checked.
         let has_several = self.spec.subscribes || self.spec.special == SpecialCommand::Exec;
         let is_dropped = self.session.exceeded_output_limit() || !self.session.wants_reply();
-        reply.is_empty() || has_several || is_dropped || is_one_reply(reply)
+        reply.is_empty() || has_several || is_dropped || is_single_reply(reply)
     }
 }

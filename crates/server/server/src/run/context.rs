@@ -69,7 +69,7 @@ impl<'c, 's> ServerContext<'c, 's> {
         Context::new(
             &mut self.turn.access,
             &mut self.call,
-            self.session.caller(),
+            self.session.caller_context(),
             self.spec,
             self.mode,
         )
@@ -78,24 +78,24 @@ impl<'c, 's> ServerContext<'c, 's> {
     /// Locks the write queue that owns the command's keys. The lock is held until another queue is
     /// locked, or until the worker has finished this connection's current requests.
     #[inline]
-    pub(crate) fn queue(&mut self) -> &mut QueueState {
-        self.turn.access.queue(self.call.queue_id)
+    pub(crate) fn lock_write_queue(&mut self) -> &mut QueueState {
+        self.turn.access.lock_queue(self.call.queue_id)
     }
 
     /// Runs a script or transaction in a mode where any slow command moves it off the worker as a
     /// whole.
     #[inline]
     pub(super) fn run_offloadable<R>(&mut self, work: impl FnOnce(&mut Self) -> R) -> R {
-        let outer = self.turn.access.begin_movable_unit();
+        let outer = self.turn.access.begin_offloadable_transaction();
         let outcome = work(self);
-        self.turn.access.end_movable_unit(outer);
+        self.turn.access.end_offloadable_transaction(outer);
         outcome
     }
 
     /// Returns whether the request is running on its worker and can be rolled back in order to
     /// wait.
-    pub(super) fn may_run_again_on_worker(&self) -> bool {
-        match self.turn.access.thread() {
+    pub(super) fn can_retry_on_worker(&self) -> bool {
+        match self.turn.access.execution_thread() {
             ExecutionThread::Worker => self.mode == CommandMode::Single,
             ExecutionThread::WorkerInMovableUnit => true,
             ExecutionThread::Own => false,
@@ -122,7 +122,7 @@ impl<'c, 's> ServerContext<'c, 's> {
     }
 
     /// [Offloads](Self::offload) `job`, and replies `OK` if it succeeds.
-    pub fn offload_ok(
+    pub fn offload_and_reply_ok(
         &mut self,
         reply: &mut Reply<'_>,
         job: impl FnOnce(&Arc<Server>) -> CommandResult + Send + 'static,
@@ -132,6 +132,6 @@ impl<'c, 's> ServerContext<'c, 's> {
 
     /// Blocks the connection for `span` after this command's reply.
     pub fn block_for(&mut self, span: Duration) {
-        self.after = Some(DeferredWork::Until(aryavarth_base::clock::monotonic() + span));
+        self.after = Some(DeferredWork::Until(aryavarth_base::clock::monotonic_now() + span));
     }
 }

@@ -19,7 +19,7 @@ const LONGEST_WAIT: Duration = Duration::from_millis(500);
 pub(crate) fn repair(server: &Server, error: &CommandError, waits: u8) -> Option<BoxedFuture<()>> {
     match error {
         CommandError::Store(error) if error.is_corruption() && waits < MAX_WAITS => {
-            server.cluster.as_ref()?.next_repair(LONGEST_WAIT)
+            server.cluster.as_ref()?.wait_for_next_repair(LONGEST_WAIT)
         }
         _ => None,
     }

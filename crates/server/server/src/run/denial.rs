@@ -2,7 +2,7 @@
 
 use aryavarth::UnixMillis;
 use aryavarth_acl::spec::CommandSpec;
-use aryavarth_acl::{AclStore, Denial, LogContext, LogEvent};
+use aryavarth_acl::{AclStore, LogContext, LogEvent, PermissionDenial};
 use aryavarth_base::clock;
 use aryavarth_connections::session::Session;
 use aryavarth_keyspace::error::CommandError;
@@ -15,27 +15,27 @@ pub(crate) fn check_initial_permissions(
     session: &Session,
     spec: &CommandSpec,
     args: Args<'_>,
-) -> Result<(), Denial> {
-    session.user().permits(spec, &args, session.database())
+) -> Result<(), PermissionDenial> {
+    session.user().check_permissions(spec, &args, session.database())
 }
 
 /// Checks a command against the current permissions. The user may have been changed or deleted.
-pub(crate) fn check(
+pub(crate) fn check_permissions(
     acl: &AclStore,
     session: &mut Session,
     spec: &CommandSpec,
     args: Args<'_>,
-) -> Result<(), Denial> {
-    session.refresh_user(acl).ok_or(Denial::Command)?;
-    session.user().permits(spec, &args, session.database())
+) -> Result<(), PermissionDenial> {
+    session.refresh_user(acl).ok_or(PermissionDenial::Command)?;
+    session.user().check_permissions(spec, &args, session.database())
 }
 
 /// Records a denied request in `ACL LOG`. Returns the error reply.
-pub(crate) fn record(
+pub(crate) fn log_acl_denial(
     acl: &AclStore,
     session: &Session,
     (spec, args): (&CommandSpec, Args<'_>),
-    denial: Denial,
+    denial: PermissionDenial,
     context: LogContext,
 ) -> CommandError {
     let user = session.user();

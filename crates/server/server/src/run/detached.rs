@@ -17,8 +17,8 @@ use aryavarth_connections::session::detached::DetachedSession;
 use aryavarth_keyspace::error::{CommandError, CommandResult, LEADERSHIP_LOST};
 use aryavarth_keyspace::handles::access::{KeyView, ReadSource};
 use aryavarth_keyspace::handles::context::{CommandMode, Visibility};
-use aryavarth_keyspace::handles::tally::RequestEventTally;
-use aryavarth_keyspace::memory::HeldMemory;
+use aryavarth_keyspace::handles::tally::RequestEventDeduplicator;
+use aryavarth_keyspace::memory::OwnedMemoryCharge;
 use aryavarth_keyspace::write_lock::WriteLock;
 use aryavarth_keyspace::{Data, RequestOrigin};
 use aryavarth_node::ClusterHandle;
@@ -26,7 +26,7 @@ use aryavarth_topology::Database;
 use aryavarth_topology::reserved::FUNCTIONS;
 use aryavarth_types::elements::CollectionId;
 use aryavarth_write_path::{
-    BatchError, BatchId, BatchNote, BatchNumber, Log, ProposalStatus, ProposedBatch, QueueId,
+    BatchAnnotation, BatchError, BatchId, BatchNumber, Log, ProposalStatus, ProposedBatch, QueueId,
     QueueState, TermReadiness, TouchedQueues, WriteObservers, WriteQueue,
 };
 use parking_lot::Mutex;
@@ -50,26 +50,26 @@ pub(crate) struct DetachedContext {
     pub session: DetachedSession,
     /// The database that is selected when the commands start.
     pub database: Database,
-    tally: Cell<RequestEventTally>,
+    tally: Cell<RequestEventDeduplicator>,
 }
 
 /// The uncommitted effects of a request that ran on another thread. Dropping this value rolls them
 /// back.
-pub(crate) struct UncommittedUnit {
+pub(crate) struct UncommittedChanges {
     /// Batches that must be written before `batch`. They contain the elements of new collections,
     /// which become visible once `batch` writes the collections' keys.
     ahead: Vec<WriteBatch>,
     batch: WriteBatch,
     /// The notifications to send once the batch is committed.
-    notes: Vec<BatchNote>,
+    notes: Vec<BatchAnnotation>,
     effects: Vec<DeferredEffect>,
     /// The memory charged to the commands, which stays reserved until the batch is proposed.
-    memory: HeldMemory,
+    memory: OwnedMemoryCharge,
     /// The request's working copy of the catalog, if it has locked the catalog.
     pub catalog: Option<Arc<Catalog>>,
 }
 
-impl UncommittedUnit {
+impl UncommittedChanges {
     pub fn has_writes(&self) -> bool {
         !self.batch.is_empty()
     }
@@ -93,13 +93,17 @@ impl DetachedContext {
             handler: cx.handler,
             queue_id: cx.call.queue_id,
             // A standalone server has no terms, so a long read does not need to lock the queue.
-            term: if cx.server().cluster.is_some() { cx.queue().term() } else { Term(0) },
-            source: cx.turn.access.source(),
-            view: cx.turn.access.view(),
-            splits: cx.server().cluster.as_deref().map_or(0, |it| it.shards.slots().splits()),
+            term: if cx.server().cluster.is_some() {
+                cx.lock_write_queue().term()
+            } else {
+                Term(0)
+            },
+            source: cx.turn.access.read_source(),
+            view: cx.turn.access.key_view(),
+            splits: cx.server().cluster.as_deref().map_or(0, |it| it.shards.slots().split_count()),
             session: DetachedSession::new(cx.session),
             database: cx.session.database(),
-            tally: Cell::new(cx.turn.access.tally()),
+            tally: Cell::new(cx.turn.access.event_deduplicator()),
         }
     }
 
@@ -111,11 +115,11 @@ impl DetachedContext {
         mode: CommandMode,
         snapshot: Option<Snapshot>,
         work: impl FnOnce(&mut ServerContext<'_, '_>) -> R,
-    ) -> (R, UncommittedUnit) {
+    ) -> (R, UncommittedChanges) {
         // Record notes for all changed keys, because the shard's observer receives them with the
         // batch and may need them all.
         let observed = Arc::new(WriteObservers::default());
-        observed.set_wants_all(true);
+        observed.set_observes_all_batches(true);
         let log = Arc::new(PrivateLog::default());
         let private = WriteQueue::new(self.queue_id, Arc::clone(&log) as Arc<dyn Log>, observed);
         if let ReadSource::Leader(term) = self.source {
@@ -126,35 +130,38 @@ impl DetachedContext {
         let mut turn = RequestExecutor::new(
             server,
             server.stats.script_worker_index(),
-            self.session.sender(),
+            self.session.request_origin(),
             &cold_reads,
             &touched,
         );
-        turn.unit =
-            UnitOfWork::on_dedicated_thread(server.data.start_memory_charge(self.session.sender()));
-        turn.access.read_from(self.source);
-        turn.access.use_view(self.view);
-        let tally = self.tally.get().for_next_run();
-        turn.access.begin_detached_run(&private, snapshot, self.database, tally);
+        turn.unit = UnitOfWork::on_dedicated_thread(
+            server.data.new_memory_charge(self.session.request_origin()),
+        );
+        turn.access.set_read_source(self.source);
+        turn.access.set_key_view(self.view);
+        let tally = self.tally.get().for_retry();
+        turn.access.begin_offloaded_execution(&private, snapshot, self.database, tally);
         let entry = (self.spec, self.handler);
         let how = (mode, Visibility::Uncommitted);
         let mut cx = ServerContext::new(&mut turn, session, entry, self.queue_id, how);
         cx.call.first_own = 0;
         let outcome = work(&mut cx);
-        let (batch, notes) = cx.queue().take_open_batch();
+        let (batch, notes) = cx.lock_write_queue().take_open_batch();
         let effects = cx.turn.unit.take_effects();
         let catalog = cx.turn.unit.catalog().cloned();
-        self.tally.set(cx.turn.access.tally());
-        let charged = cx.turn.access.memory_taken() + cx.turn.unit.memory_charge().charged_bytes();
+        self.tally.set(cx.turn.access.event_deduplicator());
+        let charged =
+            cx.turn.access.charged_memory_bytes() + cx.turn.unit.memory_charge().charged_bytes();
         drop(turn);
         drop(private);
-        let memory = server.data.client_memory().hold(if batch.is_empty() { 0 } else { charged });
-        (outcome, UncommittedUnit { ahead: log.take(), batch, notes, effects, memory, catalog })
+        let memory =
+            server.data.client_memory().charge_owned(if batch.is_empty() { 0 } else { charged });
+        (outcome, UncommittedChanges { ahead: log.take(), batch, notes, effects, memory, catalog })
     }
 
     /// Returns whether the commands read from a follower, where key locks do not stop replicated
     /// writes.
-    pub fn reads_follower(&self) -> bool {
+    pub fn reads_from_follower(&self) -> bool {
         self.source == ReadSource::Follower
     }
 
@@ -169,7 +176,7 @@ impl DetachedContext {
                 cluster.shards.get(self.queue_id.shard()).lease().is_some_and(|it| it.term == term)
             }
         };
-        if has_role && cluster.shards.slots().splits() == self.splits {
+        if has_role && cluster.shards.slots().split_count() == self.splits {
             Ok(())
         } else {
             Err(LEADERSHIP_LOST)
@@ -187,7 +194,7 @@ impl DetachedContext {
         server: &Arc<Server>,
         lock: WriteLock<'_>,
         keys: &[&[u8]],
-        UncommittedUnit { ahead, batch, notes, effects, memory, .. }: UncommittedUnit,
+        UncommittedChanges { ahead, batch, notes, effects, memory, .. }: UncommittedChanges,
     ) -> CommandResult {
         self.write_ahead(&server.data, &lock, ahead)?;
         let proposed = lock.with_queue_for_proposal(self.queue_id, batch.bytes(), |state| {
@@ -221,11 +228,11 @@ impl DetachedContext {
                 // Check only the term, because the leader's lease may lapse briefly on a busy
                 // machine. The lease is only needed for the final write, which makes the collection
                 // visible.
-                let may_write = data.cluster().is_none() || state.is_in_term(self.term);
+                let may_write = data.cluster().is_none() || state.is_ready_for_term(self.term);
                 may_write.then(|| state.propose(batch)).ok_or(LEADERSHIP_LOST)
             })?;
             if let Some(earlier) = earlier.replace(proposed) {
-                data.await_turn_after(earlier)?;
+                data.await_commit_with_backpressure(earlier)?;
             }
         }
         // Wait for the last batch to commit. This also renews the leader's lease, which is needed
@@ -244,11 +251,11 @@ impl DetachedContext {
         state: &mut QueueState,
         keys: &[&[u8]],
         batch: WriteBatch,
-        notes: Vec<BatchNote>,
+        notes: Vec<BatchAnnotation>,
     ) -> Result<Option<BatchId>, CommandError> {
         let data = &*server.data;
-        let is_here = |key: &[u8]| data.queue_of(key) == self.queue_id;
-        if data.has_several_queues() && !keys.iter().all(|key| is_here(key)) {
+        let is_here = |key: &[u8]| data.queue_for_key(key) == self.queue_id;
+        if data.has_multiple_queues() && !keys.iter().all(|key| is_here(key)) {
             return Err(LEADERSHIP_LOST);
         }
         self.check_result_still_valid(server.cluster.as_deref())?;
@@ -266,10 +273,10 @@ impl DetachedContext {
                 return Err(LEADERSHIP_LOST);
             }
         }
-        if self.session.sender() == RequestOrigin::Server {
+        if self.session.request_origin() == RequestOrigin::Server {
             server.replica.ledger.record_commit(state);
         }
-        Ok(Some(state.propose_with_notes(batch, notes)))
+        Ok(Some(state.propose_with_annotations(batch, notes)))
     }
 }
 

@@ -21,7 +21,7 @@ const SLOW_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Which copies of a write count toward the number that `WAIT` or `WAITAOF` asks for.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum CountedCopies {
+pub(crate) enum AckCountMode {
     /// Copies on the other nodes, which are synced.
     Synced,
     /// Copies on the other nodes and on replicas. A replica may have its copy only in memory.
@@ -56,7 +56,7 @@ impl PriorWritesBarrier {
             feed: Arc::clone(&cx.server().primary.feed),
             client: Arc::downgrade(cx.session.client()),
             replicas,
-            until: longest.map(|longest| clock::monotonic() + longest),
+            until: longest.map(|longest| clock::monotonic_now() + longest),
         }
     }
 
@@ -64,14 +64,14 @@ impl PriorWritesBarrier {
     /// down, or the deadline has passed.
     fn is_over(&self) -> bool {
         self.client.strong_count() == 0
-            || self.cluster.is_some() && self.data.shutdown().is_requested()
-            || self.until.is_some_and(|until| clock::monotonic() >= until)
+            || self.cluster.is_some() && self.data.shutdown_signal().is_requested()
+            || self.until.is_some_and(|until| clock::monotonic_now() >= until)
     }
 
     /// Returns how long to sleep before checking again whether the wait
     /// [is over](PriorWritesBarrier::is_over).
     fn pause(&self) -> Duration {
-        let left = self.until.map(|until| until.saturating_sub(clock::monotonic()));
+        let left = self.until.map(|until| until.saturating_sub(clock::monotonic_now()));
         left.map_or(SLOW_INTERVAL, |left| left.min(SLOW_INTERVAL))
     }
 
@@ -100,7 +100,7 @@ impl PriorWritesBarrier {
     pub fn sync_now(&self) -> bool {
         let is_done = || self.is_complete() || self.is_over();
         self.data.block_until(QueueId::FIRST, is_done);
-        let left = self.until.map(|until| until.saturating_sub(clock::monotonic()));
+        let left = self.until.map(|until| until.saturating_sub(clock::monotonic_now()));
         self.has_succeeded() && self.sync_queue.sync_now(left)
     }
 
@@ -115,7 +115,7 @@ impl PriorWritesBarrier {
 
     /// Waits for enough followers or for the timeout, and returns how many have received all
     /// earlier writes.
-    pub async fn wait_for_replicas(&self, copies: CountedCopies) -> i64 {
+    pub async fn wait_for_replicas(&self, copies: AckCountMode) -> i64 {
         self.completed().await;
         if !self.is_complete() {
             // The number of replicas is unknown until the writes have completed.
@@ -123,20 +123,20 @@ impl PriorWritesBarrier {
         }
         let Some(cluster) = &self.cluster else { return 0 };
         let mark = ShardLogPositions::capture(cluster);
-        let begun = clock::monotonic();
+        let begun = clock::monotonic_now();
         let feed = &self.feed;
         // A replica that connects later receives these writes in its snapshot.
-        let offset = (copies == CountedCopies::Anywhere).then(|| feed.last_change_offset());
+        let offset = (copies == AckCountMode::Anywhere).then(|| feed.last_change_offset());
         if offset.is_some() {
             feed.request_acks();
         }
         loop {
-            let replicas = offset.map_or(0, |offset| feed.count_acknowledged(offset));
-            let reached = (mark.caught_up_followers(cluster) + replicas) as i64;
+            let replicas = offset.map_or(0, |offset| feed.count_acked_replicas(offset));
+            let reached = (mark.caught_up_follower_count(cluster) + replicas) as i64;
             if reached >= self.replicas || self.is_over() {
                 return reached;
             }
-            let waited = clock::monotonic().saturating_sub(begun);
+            let waited = clock::monotonic_now().saturating_sub(begun);
             let pause = if waited < SLOW_INTERVAL * 5 { POLL_INTERVAL } else { self.pause() };
             tokio::time::sleep(pause).await;
         }
@@ -154,12 +154,12 @@ impl ShardLogPositions {
     pub(crate) fn capture(cluster: &ClusterHandle) -> ShardLogPositions {
         let applied =
             |shard| Some((shard, cluster.shards.get(shard).group()?.last_applied()?.index));
-        ShardLogPositions(cluster.shards.led_shards().filter_map(applied).collect())
+        ShardLogPositions(cluster.shards.locally_led_shards().filter_map(applied).collect())
     }
 
     /// Returns how many followers have reached these positions, taking the minimum over all shards,
     /// or 0 if this node leads none.
-    pub(crate) fn caught_up_followers(&self, cluster: &ClusterHandle) -> usize {
+    pub(crate) fn caught_up_follower_count(&self, cluster: &ClusterHandle) -> usize {
         let count = |(shard, index): &(ShardId, EntryIndex)| {
             debug_assert_ne!(*shard, META_GROUP);
             let Some(group) = cluster.shards.get(*shard).group() else { return 0 };

@@ -15,7 +15,7 @@
 use aryavarth_acl::spec::CommandSpec;
 use aryavarth_acl::spec::flags::KeyFlags;
 use aryavarth_keyspace::Data;
-use aryavarth_keyspace::error::{CommandError, CommandResult, LONG_REPLY};
+use aryavarth_keyspace::error::{CommandError, CommandResult, REPLY_TOO_LONG};
 use aryavarth_keyspace::handles::context::{CommandMode, DeferredWork};
 use aryavarth_resp::{Args, Reply, SharedRequest};
 use aryavarth_write_path::{QueueId, QueueIds};
@@ -23,7 +23,9 @@ use aryavarth_write_path::{QueueId, QueueIds};
 use super::observers;
 use crate::jobs::Job;
 use crate::run::ServerContext;
-use crate::run::off_worker::{self, Isolation, KEYS_CHANGED, LockPlan, LockScope, MovedUnit};
+use crate::run::off_worker::{
+    self, Isolation, KEYS_CHANGED, LockPlan, LockScope, OffloadedRequest,
+};
 
 /// A command that has moved to another thread because it reads many elements or has a large
 /// request.
@@ -34,20 +36,20 @@ struct LongCommand {
 }
 
 /// Runs a command again on another thread, while the connection waits.
-pub(crate) fn start(
+pub(crate) fn offload_command(
     cx: &mut ServerContext<'_, '_>,
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let is_unparsed = cx.session.wait_state().has_reached_fetch_limit()
-        || cx.data_context().work_budget().has_long_request(args);
+        || cx.data_context().work_budget().is_large_request(args);
     let reads = cx.turn.access.element_reads();
     let long = LongCommand {
         has_other_keys: reads.has_other_keys || is_unparsed && cx.spec.may_use_undeclared_keys(),
         spec: cx.spec,
         request: SharedRequest::new(args, cx.turn.received),
     };
-    off_worker::start(cx, long, reply)
+    off_worker::offload_request(cx, long, reply)
 }
 
 impl LongCommand {
@@ -62,7 +64,7 @@ impl LongCommand {
     }
 }
 
-impl MovedUnit for LongCommand {
+impl OffloadedRequest for LongCommand {
     const MODE: CommandMode = CommandMode::Single;
 
     fn locks(&self, data: &Data, queue_id: QueueId) -> LockPlan {
@@ -73,7 +75,7 @@ impl MovedUnit for LongCommand {
         } else if self.has_other_keys {
             Isolation::Snapshot(data.queue_ids())
         } else {
-            Isolation::Snapshot(QueueIds::only(queue_id))
+            Isolation::Snapshot(QueueIds::single(queue_id))
         };
         let names_keys = self.spec.key_names(&self.request.args()).next().is_some();
         let are_keys_known = names_keys && !self.has_other_keys;
@@ -96,10 +98,10 @@ impl MovedUnit for LongCommand {
             observers::track_reads(cx, args);
         }
         cx.data_context().work_budget().check_client_alive()?;
-        cx.call_with_many_arguments(args, reply)?;
+        cx.call_with_argument_accounting(args, reply)?;
         cx.data_context().work_budget().check_client_alive()?;
         if cx.is_reply_undeliverable(reply) {
-            return Err(LONG_REPLY);
+            return Err(REPLY_TOO_LONG);
         }
         match cx.after.take() {
             None => Ok(None),

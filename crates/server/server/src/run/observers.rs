@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use aryavarth_acl::spec::flags::{Categories, Flags};
-use aryavarth_acl::spec::{Properties, SpecialCommand};
+use aryavarth_acl::spec::{CommandProperties, SpecialCommand};
 use aryavarth_connections::notify::monitors::CommandIssuer;
 use aryavarth_keyspace::handles::context::{CommandMode, DeferredWork};
 use aryavarth_resp::{Args, OwnedRequest};
@@ -87,7 +87,7 @@ fn send(cx: &mut ServerContext<'_, '_>, args: Args<'_>) {
 #[cold]
 pub(crate) fn track_reads(cx: &mut ServerContext<'_, '_>, args: Args<'_>) {
     let spec = cx.spec;
-    let Some(mode) = cx.session.tracking() else { return };
+    let Some(mode) = cx.session.tracking_mode() else { return };
     if mode.tracks_next_read() && spec.flags.contains(Flags::READONLY) && !spec.key_specs.is_empty()
     {
         let server = cx.server();
@@ -102,7 +102,7 @@ pub(crate) fn track_reads(cx: &mut ServerContext<'_, '_>, args: Args<'_>) {
 #[cold]
 pub(crate) fn reset_caching_override(cx: &mut ServerContext<'_, '_>) {
     let is_over = cx.mode == CommandMode::Single && !cx.session.is_in_transaction();
-    if is_over && !cx.spec.has(Properties::KEEPS_CACHING_CHOICE) {
-        cx.session.end_caching_exception();
+    if is_over && !cx.spec.has_property(CommandProperties::KEEPS_CACHING_CHOICE) {
+        cx.session.end_caching_override();
     }
 }

@@ -1,8 +1,8 @@
 //! Moves a [unit](super::unit) from its worker to another thread.
 //!
 //! A worker serves many connections, so it must not run anything that takes long or blocks. Such a
-//! unit is rolled back on the worker and passed to [`start`], whether it is a command, a script or
-//! a transaction. It implements [`MovedUnit`] to declare its locks and to supply its body, and this
+//! unit is rolled back on the worker and passed to [`offload_request`], whether it is a command, a script or
+//! a transaction. It implements [`OffloadedRequest`] to declare its locks and to supply its body, and this
 //! module performs the same steps for all of them:
 //!
 //! ```text
@@ -30,14 +30,14 @@ use aryavarth_connections::session::detached::DetachedSession;
 use aryavarth_keyspace::Data;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_keyspace::handles::context::CommandMode;
-use aryavarth_keyspace::write_lock::{WriteLock, lock_records};
+use aryavarth_keyspace::write_lock::{WriteLock, acquire_apply_lock};
 use aryavarth_resp::Reply;
 use aryavarth_types::elements::CollectionId;
-use aryavarth_write_path::{Locked, QueueId, QueueIds};
+use aryavarth_write_path::{LockedKeySet, QueueId, QueueIds};
 
 use super::corruption;
-use super::detached::{DetachedContext, UncommittedUnit};
-use super::unit::aborted;
+use super::detached::{DetachedContext, UncommittedChanges};
+use super::unit::exec_abort_error;
 use crate::catalog::{Catalog, CatalogLock};
 use crate::jobs::Job;
 use crate::run::ServerContext;
@@ -92,7 +92,7 @@ pub(super) enum Isolation {
 /// The keys that a request's write lock covers.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum LockScope {
-    /// The request's [keys](MovedUnit::keys), which it may read in any database.
+    /// The request's [keys](OffloadedRequest::keys), which it may read in any database.
     Keys,
     /// The request's keys, which it reads only in the selected database. The large collections that
     /// it uses are then known in advance, so other deleted collections can still be cleaned up
@@ -105,7 +105,7 @@ pub(super) enum LockScope {
 }
 
 /// A command, script or transaction that has been offloaded from its worker to a background thread.
-pub(super) trait MovedUnit: Send + 'static {
+pub(super) trait OffloadedRequest: Send + 'static {
     /// Whether the request is a single command or runs several commands.
     const MODE: CommandMode;
     /// The error for the client if the keys cannot be locked, in place of the general one.
@@ -158,12 +158,12 @@ pub(super) trait MovedUnit: Send + 'static {
 
 /// Runs the request `unit` on a background thread, while its connection waits for the reply.
 ///
-/// The caller may already have [lent](Session::lend) its session to `unit`. The default session
+/// The caller may already have [lent](Session::share_state) its session to `unit`. The default session
 /// copy then still has the right origin and database, but lacks the key tracking mode. Such a
-/// request must override [`MovedUnit::with_session`] to use the lent session instead.
-pub(super) fn start(
+/// request must override [`OffloadedRequest::with_session`] to use the lent session instead.
+pub(super) fn offload_request(
     cx: &mut ServerContext<'_, '_>,
-    unit: impl MovedUnit,
+    unit: impl OffloadedRequest,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let detached = DetachedContext::from_context(cx);
@@ -183,7 +183,7 @@ struct Execution<'e, U> {
     unit: &'e U,
 }
 
-impl<'e, U: MovedUnit> Execution<'e, U> {
+impl<'e, U: OffloadedRequest> Execution<'e, U> {
     /// Runs the request. A single command that reads a corrupt record is retried after the record
     /// has been repaired.
     fn run(&self, session: &mut Session, reply: &mut Reply<'_>) -> CommandResult {
@@ -207,7 +207,7 @@ impl<'e, U: MovedUnit> Execution<'e, U> {
         let Execution { server, detached, unit } = *self;
         let plan = unit.locks(&server.data, detached.queue_id);
         let catalog = plan.edits_catalog.then(|| server.catalog.lock(&server.data));
-        let catalog = catalog.transpose().map_err(|error| aborted(&error.to_string()))?;
+        let catalog = catalog.transpose().map_err(|error| exec_abort_error(&error.to_string()))?;
         let mut lock = None;
         if matches!(plan.isolation, Isolation::Lock | Isolation::LockAndSnapshot) {
             lock = Some(self.lock_keys(plan.scope)?);
@@ -227,10 +227,10 @@ impl<'e, U: MovedUnit> Execution<'e, U> {
         let (mut result, mut finished) = run_body(snapshot.clone(), reply);
         // A snapshot is invalidated if it lives too long under heavy writes, or if the disk is
         // full.
-        let has_ended = snapshot.is_some_and(|it| it.has_ended());
+        let has_ended = snapshot.is_some_and(|it| it.is_invalidated());
         let is_isolated = !matches!(plan.isolation, Isolation::None);
         if is_isolated && (has_ended || lock.is_none() && finished.has_writes()) {
-            if detached.reads_follower() {
+            if detached.reads_from_follower() {
                 return Err(KEYS_CHANGED);
             }
             reply.roll_back_to(start);
@@ -260,11 +260,11 @@ impl<'e, U: MovedUnit> Execution<'e, U> {
         let queue_id = self.detached.queue_id;
         let mut keys = Vec::new();
         let (queue_ids, locked) = match scope {
-            LockScope::AllShards => (data.queue_ids(), Locked::All),
-            LockScope::Shard => (QueueIds::only(queue_id), Locked::All),
+            LockScope::AllShards => (data.queue_ids(), LockedKeySet::All),
+            LockScope::Shard => (QueueIds::single(queue_id), LockedKeySet::All),
             LockScope::Keys | LockScope::KeysOfDatabase => {
                 keys = self.unit.keys();
-                (QueueIds::only(queue_id), Locked::keys(keys.iter().copied()))
+                (QueueIds::single(queue_id), LockedKeySet::from_keys(keys.iter().copied()))
             }
         };
         let lock = WriteLock::acquire(data, queue_ids, locked)
@@ -273,7 +273,7 @@ impl<'e, U: MovedUnit> Execution<'e, U> {
             && keys.len() <= MAX_LOOKED_UP
             && let Ok(ids) = self.collections(&keys)
         {
-            lock.set_collections(queue_id, ids);
+            lock.restrict_to_collections(queue_id, ids);
         }
         Ok(lock)
     }
@@ -299,7 +299,7 @@ impl<'e, U: MovedUnit> Execution<'e, U> {
                 // steps and the snapshot must not see half of one.
                 let is_clustered = data.cluster().is_some();
                 let _lock = is_clustered
-                    .then(|| lock_records(data.cluster(), self.detached.queue_id))
+                    .then(|| acquire_apply_lock(data.cluster(), self.detached.queue_id))
                     .transpose()?;
                 Ok(Some(data.snapshot()?))
             }
@@ -312,10 +312,10 @@ impl<'e, U: MovedUnit> Execution<'e, U> {
         catalog: CatalogLock<'_>,
         lock: WriteLock<'_>,
         edited: Arc<Catalog>,
-        mut finished: UncommittedUnit,
+        mut finished: UncommittedChanges,
     ) -> CommandResult {
         let server = self.server;
-        let stored = edited.to_stored().map_err(|error| aborted(&error.to_string()))?;
+        let stored = edited.serialize().map_err(|error| exec_abort_error(&error.to_string()))?;
         let commit = |finished| self.detached.commit(server, lock, &self.unit.keys(), finished);
         let Some(cluster) = server.cluster.as_deref() else {
             finished.add_catalog(&stored);
@@ -323,11 +323,11 @@ impl<'e, U: MovedUnit> Execution<'e, U> {
         };
         // A replayed transaction may change both keys and indexes, because its source has already
         // committed it and its index commands are idempotent.
-        if finished.has_writes() && !self.detached.session.sender().is_trusted() {
-            return Err(aborted(TWO_LOGS));
+        if finished.has_writes() && !self.detached.session.request_origin().is_trusted() {
+            return Err(exec_abort_error(TWO_LOGS));
         }
         self.detached.check_result_still_valid(Some(cluster))?;
-        catalog.commit_in_topology(&server.data, &server.primary, cluster, &stored)?;
+        catalog.commit_to_topology(&server.data, &server.primary, cluster, &stored)?;
         if finished.has_writes() {
             return commit(finished);
         }

@@ -7,7 +7,7 @@
 
 use aryavarth_acl::LogContext;
 use aryavarth_connections::net::has_peer_closed;
-use aryavarth_keyspace::error::{CommandResult, DISCONNECTED, LONG_REPLY_OF_WRITE};
+use aryavarth_keyspace::error::{CommandResult, DISCONNECTED, WRITE_REPLY_TOO_LONG};
 use aryavarth_keyspace::handles::context::DeferredWork;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_write_path::planted;
@@ -15,7 +15,7 @@ use aryavarth_write_path::planted;
 use super::{ServerContext, denial};
 
 /// The outcome of running a blocked command again.
-pub(crate) enum Resumed {
+pub(crate) enum ResumeOutcome {
     /// The command found nothing, and keeps its position among the blocked clients.
     StillBlocked,
     /// The client no longer waits, so the command was rolled back.
@@ -27,41 +27,52 @@ pub(crate) enum Resumed {
 impl ServerContext<'_, '_> {
     /// Runs a blocked command again, and commits it or rolls it back. Also returns the number of
     /// reply bytes that it has produced, which measures its work even after a rollback.
-    pub(crate) fn resume(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> (Resumed, usize) {
+    pub(crate) fn resume(
+        &mut self,
+        args: Args<'_>,
+        reply: &mut Reply<'_>,
+    ) -> (ResumeOutcome, usize) {
         let mut reply_bytes = 0;
         let mut unfinished = None;
-        let result = self.atomically(reply, |cx, reply| {
+        let result = self.run_atomically(reply, |cx, reply| {
             let planted_undo =
-                planted::blocked_pop_is_not_written().then(|| cx.queue().savepoint());
+                planted::blocked_pop_is_not_written().then(|| cx.lock_write_queue().savepoint());
             // Call the handler directly, because the command was already reported to `MONITOR` and
             // counted in the statistics when it first ran.
-            let result = cx.check_current_permissions(args).and_then(|()| cx.call(args, reply));
+            let result =
+                cx.check_current_permissions(args).and_then(|()| cx.call_handler(args, reply));
             reply_bytes = reply.buffer().len();
             // A blocked client gets this error even for a read, instead of being disconnected.
             let result =
-                if cx.is_reply_undeliverable(reply) { Err(LONG_REPLY_OF_WRITE) } else { result };
+                if cx.is_reply_undeliverable(reply) { Err(WRITE_REPLY_TOO_LONG) } else { result };
             let client = cx.session.client();
             if result.is_ok() && matches!(cx.after, Some(DeferredWork::Keys(_))) {
-                unfinished = Some(Resumed::StillBlocked);
+                unfinished = Some(ResumeOutcome::StillBlocked);
             } else if has_peer_closed(client.fd()) || !client.unblock() {
-                unfinished = Some(Resumed::Abandoned);
+                unfinished = Some(ResumeOutcome::Abandoned);
                 return Err(DISCONNECTED);
             } else if let Some(savepoint) = planted_undo {
-                cx.queue().roll_back(savepoint);
+                cx.lock_write_queue().roll_back(savepoint);
             }
             result
         });
         for effect in self.turn.unit.take_effects() {
             effect.deliver(self.server());
         }
-        (unfinished.unwrap_or(Resumed::Finished(result)), reply_bytes)
+        (unfinished.unwrap_or(ResumeOutcome::Finished(result)), reply_bytes)
     }
 
     /// Fails if the user has lost the permission for the command while it was blocked.
     fn check_current_permissions(&mut self, args: Args<'_>) -> CommandResult {
         let acl = &self.server().acl;
-        denial::check(acl, self.session, self.spec, args).map_err(|denial| {
-            denial::record(acl, self.session, (self.spec, args), denial, LogContext::TopLevel)
+        denial::check_permissions(acl, self.session, self.spec, args).map_err(|denial| {
+            denial::log_acl_denial(
+                acl,
+                self.session,
+                (self.spec, args),
+                denial,
+                LogContext::TopLevel,
+            )
         })
     }
 }

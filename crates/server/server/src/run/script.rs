@@ -34,7 +34,7 @@ use super::Resolver;
 use crate::run::ServerContext;
 use crate::scripting::functions::LoadedLibrary;
 use crate::scripting::running::{RunningScript, ScriptKind};
-use crate::scripting::{is_long, with_interpreter};
+use crate::scripting::{is_too_large_for_worker, with_interpreter};
 use crate::server::Server;
 
 /// Number of arguments that precede the keys: the command name, the script, and the key count.
@@ -105,7 +105,7 @@ impl Program {
             }
             // Fail even if the script caught the out-of-memory error, because it has skipped part
             // of its work.
-            match interpreter.hit_memory_limit() {
+            match interpreter.was_memory_limit_reached() {
                 true => Err(RunError::OutOfMemory(CAUGHT_LIMIT.to_owned())),
                 false => Ok(()),
             }
@@ -156,7 +156,7 @@ pub(crate) fn run(
     match invocation.run(cx, reply) {
         // A script inside a transaction cannot move to another thread on its own.
         Err(CommandError::Again(RestartReason::OtherThread)) if cx.mode == CommandMode::Single => {
-            long::start(cx, program, (args, keys), resolver, reply)
+            long::offload_script(cx, program, (args, keys), resolver, reply)
         }
         result => result,
     }
@@ -181,12 +181,12 @@ impl Invocation<'_> {
             return self.run_killable(cx, reply);
         }
         if cx.session.wait_state().has_reached_fetch_limit()
-            || matches!(program, Program::Script(script) if is_long(script))
+            || matches!(program, Program::Script(script) if is_too_large_for_worker(script))
         {
             return Err(RestartReason::OtherThread.into());
         }
         if self.mode == CommandMode::Single && cx.spec.may_write() {
-            cx.data_context().limits().make_room_for(args.total_bytes());
+            cx.data_context().batch_limits().make_room_for(args.total_bytes());
         }
         cx.run_offloadable(|cx| self.interpret(cx, None, reply))
     }
@@ -194,7 +194,7 @@ impl Invocation<'_> {
     /// Runs the program after registering it for `SCRIPT KILL` and `FUNCTION STATS`.
     #[cold]
     fn run_killable(&self, cx: &mut ServerContext<'_, '_>, reply: &mut Reply<'_>) -> CommandResult {
-        cx.turn.unit.admit_script()?;
+        cx.turn.unit.check_script_allowed()?;
         let request = OwnedRequest::from_args(self.args);
         let running =
             Arc::new(RunningScript::new(self.program.kind(), self.program.name(), request));
@@ -208,9 +208,9 @@ impl Invocation<'_> {
         running: Option<&RunningScript>,
         reply: &mut Reply<'_>,
     ) -> CommandResult {
-        let place = (&**cx.server(), cx.turn.access.thread());
+        let place = (&**cx.server(), cx.turn.access.execution_thread());
         cx.data_context().enable_uncommitted_reads();
-        cx.atomically(reply, |cx, reply| {
+        cx.run_atomically(reply, |cx, reply| {
             let database = cx.session.database();
             let start = reply.buffer().len();
             let mut host = ScriptHost::new(cx, self, running);
@@ -218,7 +218,7 @@ impl Invocation<'_> {
             let result = host.finish(outcome, &reply.buffer()[start..]);
             // Restore the session's database, because a `SELECT` in a script applies only to that
             // script.
-            cx.session.select(database);
+            cx.session.select_database(database);
             result
         })
     }

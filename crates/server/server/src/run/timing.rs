@@ -13,7 +13,7 @@ use aryavarth_acl::spec::{CommandSpec, SpecialCommand};
 use aryavarth_base::clock;
 use aryavarth_connections::net::OutputBuffer;
 use aryavarth_connections::session::Session;
-use aryavarth_connections::stats::diagnostics::slow_command;
+use aryavarth_connections::stats::diagnostics::new_slowlog_entry;
 use aryavarth_connections::stats::latency::slowlog_arguments;
 use aryavarth_connections::stats::{
     CommandOutcome, PendingCommandStats, TimedRequest, TimedRequestKind,
@@ -36,12 +36,12 @@ impl RequestExecutor<'_> {
     /// Starts timing a nested command. Returns the start time of the outer command, which the
     /// caller must restore to `began`.
     pub(crate) fn begin_nested_timing(&mut self) -> Duration {
-        std::mem::replace(&mut self.began, clock::monotonic())
+        std::mem::replace(&mut self.began, clock::monotonic_now())
     }
 
     /// Returns the latency record for the current request, if a client connected to this node is
     /// waiting for its reply.
-    pub(crate) fn awaited_request(
+    pub(crate) fn current_request_timing(
         &self,
         session: &Session,
         kind: Option<TimedRequestKind>,
@@ -64,7 +64,7 @@ impl RequestExecutor<'_> {
         let may_be_slow = !spec.flags.contains(Flags::SKIP_SLOWLOG);
         let slow = || {
             may_be_slow.then(|| {
-                slow_command(
+                new_slowlog_entry(
                     session.client(),
                     slowlog_arguments(spec, args, self.server.config.hot_settings()),
                 )
@@ -76,7 +76,7 @@ impl RequestExecutor<'_> {
     /// Records and returns the execution time of a command that is about to block. It is added to
     /// `SLOWLOG` only when it finishes.
     #[inline(always)]
-    pub(crate) fn record_waiting_command(
+    pub(crate) fn record_blocked_command(
         &mut self,
         spec: &'static CommandSpec,
         outcome: CommandOutcome,
@@ -89,7 +89,7 @@ impl RequestExecutor<'_> {
 
     /// Records the execution time of a blocked command that has now been served. The call itself
     /// was counted before it blocked.
-    pub(crate) fn record_served_command(
+    pub(crate) fn record_unblocked_command(
         &mut self,
         session: &Session,
         spec: &CommandSpec,
@@ -98,7 +98,7 @@ impl RequestExecutor<'_> {
         let (_, took) = self.end_of_run();
         let server = self.server;
         server.diagnostics.record_duration(took, || {
-            Some(slow_command(
+            Some(new_slowlog_entry(
                 session.client(),
                 slowlog_arguments(spec, args, self.server.config.hot_settings()),
             ))
@@ -114,9 +114,9 @@ impl RequestExecutor<'_> {
         args: Args<'_>,
         outcome: CommandOutcome,
     ) {
-        let took = self.record_waiting_command(spec, outcome);
+        let took = self.record_blocked_command(spec, outcome);
         if let Some(slow_from) = self.server.config.hot_settings().slowlog_threshold() {
-            output.keep_for_slowlog(self.read_at, took >= slow_from, || {
+            output.add_slowlog_candidate(self.read_at, took >= slow_from, || {
                 slowlog_arguments(spec, args, self.server.config.hot_settings())
             });
         }
@@ -135,22 +135,22 @@ impl RequestExecutor<'_> {
         let may_be_slow = !spec.flags.contains(Flags::SKIP_SLOWLOG)
             && self.server.config.hot_settings().slowlog_threshold().is_some();
         let slow = may_be_slow.then(|| {
-            slow_command(
+            new_slowlog_entry(
                 session.client(),
                 slowlog_arguments(spec, args, self.server.config.hot_settings()),
             )
         });
-        let awaited = self.awaited_request(session, kind);
+        let awaited = self.current_request_timing(session, kind);
         PendingCommandStats { command: spec.id, began, awaited, outcome, slow }
     }
 
     /// Ends the current measurement. Returns its start and its duration.
     #[inline(always)]
     fn end_of_run(&mut self) -> (Duration, Duration) {
-        let now = clock::monotonic();
+        let now = clock::monotonic_now();
         let began = std::mem::replace(&mut self.began, now);
         let took = now.saturating_sub(began);
-        self.cold_reads.record_duration(now, took, || self.access.data().exceeds_memory());
+        self.cold_reads.record_duration(now, took, || self.access.data().is_larger_than_memory());
         (began, took)
     }
 }

@@ -13,8 +13,8 @@ mod role_change;
 
 use aryavarth::UnixMillis;
 use aryavarth_acl::spec::flags::{Categories, Flags};
-use aryavarth_acl::spec::{CommandSpec, Properties, SpecialCommand};
-use aryavarth_acl::{Denial, LogContext};
+use aryavarth_acl::spec::{CommandProperties, CommandSpec, SpecialCommand};
+use aryavarth_acl::{LogContext, PermissionDenial};
 use aryavarth_connections::notify::Notifier;
 use aryavarth_connections::session::watched_keys::{WatchedKey, WatchedKeys};
 use aryavarth_connections::session::{Session, Transaction};
@@ -22,21 +22,21 @@ use aryavarth_keyspace::Data;
 use aryavarth_keyspace::error::{
     CommandError, CommandResult, MASTER_DOWN, NO_MEMORY, NO_REPLICAS, RestartReason,
 };
-use aryavarth_keyspace::handles::copies::{ITEM_MEMORY_OVERHEAD, LONG_WRITE};
+use aryavarth_keyspace::handles::copies::{ITEM_MEMORY_OVERHEAD, LARGE_WRITE_BYTES};
 use aryavarth_keyspace::handles::work::{ExecutionThread, MAX_ELEMENTS_ON_WORKER};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_topology::Database;
 use aryavarth_types::integer;
 use aryavarth_write_path::{QueueState, WatchFlag, planted};
 
-use super::unit::TimeAllowance;
+use super::unit::ExecutionTimeBudget;
 use super::{Resolver, denial};
 use crate::jobs::JobClass;
 use crate::proxy::replicated::ReplicatedServerState;
 use crate::run::{RequestExecutor, ServerContext};
 
-pub(crate) use self::long::is_long;
-pub(crate) use super::unit::aborted;
+pub(crate) use self::long::has_large_requests;
+pub(crate) use super::unit::exec_abort_error;
 
 /// The reply to `EXEC` when a queued command was rejected.
 const DISCARDED: CommandError =
@@ -70,7 +70,7 @@ pub(crate) fn watch(
     let passed = cx.session.wait_state().watch_progress();
     for (number, key) in keys.iter().enumerate().skip(passed) {
         if number == passed + WATCHED_AT_ONCE {
-            cx.session.wait_state_mut().interrupt_watch(number);
+            cx.session.wait_state_mut().save_watch_progress(number);
             return Err(RestartReason::NextTurn.into());
         }
         if cx.session.watched_keys().contains(database, key)
@@ -80,7 +80,7 @@ pub(crate) fn watch(
         }
         let flag = cx.session.watch_flag().clone();
         // Register the watch before reading the key, so that no write after the read can be missed.
-        cx.queue().watch(keyspace, key, &flag);
+        cx.lock_write_queue().watch(keyspace, key, &flag);
         let expiry = cx.data_context().expiry(key);
         // A key that cannot be read stays watched.
         let expires_at = expiry.as_ref().ok().copied().flatten().flatten();
@@ -102,45 +102,45 @@ pub(crate) fn run(
 ) -> CommandResult {
     // The transaction may have been queued before the server became a replica.
     if let Err(error) = cx.server().check_writable(cx.session.request_origin())
-        && transaction.any_has_flag(Flags::WRITE)
+        && transaction.has_command_with_flag(Flags::WRITE)
     {
         unwatch_all(cx);
         return Err(error);
     }
-    if cx.server().lacks_replicas()
+    if cx.server().has_too_few_replicas()
         && !cx.session.request_origin().is_trusted()
-        && transaction.any_has_flag(Flags::WRITE)
+        && transaction.has_command_with_flag(Flags::WRITE)
     {
         unwatch_all(cx);
-        return Err(aborted(&NO_REPLICAS.to_string()));
+        return Err(exec_abort_error(&NO_REPLICAS.to_string()));
     }
     if cx.server().rejects_stale_reads(cx.session.request_origin())
         && transaction.commands().any(|(spec, _)| !spec.flags.contains(Flags::STALE))
     {
         unwatch_all(cx);
-        return Err(aborted(&MASTER_DOWN.to_string()));
+        return Err(exec_abort_error(&MASTER_DOWN.to_string()));
     }
     let keeps_missing =
         cx.session.wait_state().has_reached_fetch_limit() && long::can_be_offloaded(&transaction);
     if !transaction.has_errors()
         && (keeps_missing
-            || is_long(&transaction)
+            || has_large_requests(&transaction)
             || uses_indexes(&transaction)
             || may_take_long_once(&transaction) && !cx.session.request_origin().is_trusted()
             || waits_for_nodes(cx.server().replicated.as_ref(), &transaction))
     {
-        return long::start(cx, transaction, resolver, reply);
+        return long::offload_transaction(cx, transaction, resolver, reply);
     }
     if !transaction.has_errors() && transaction.may_write() {
         // Make room in the batch before checking the watched keys. Making room may cause the log to
         // reject earlier writes, and rolling those back can change a watched key.
-        cx.data_context().limits().make_room_for(transaction.memory_usage());
+        cx.data_context().batch_limits().make_room_for(transaction.memory_usage());
     }
     let watched = cx.session.watched_keys();
     let flag = cx.session.watch_flag();
     let are_unchanged = are_unchanged(&cx.server().data, watched, flag, cx.turn.access.now());
     let may_run_again = transaction.has_script()
-        || cx.turn.access.attempt().is_running()
+        || cx.turn.access.non_blocking_attempt().is_running()
         || transaction.commands().all(|(spec, _)| can_run_again(spec));
     if are_unchanged && !transaction.has_errors() && may_run_again {
         return try_on_worker(cx, transaction, resolver, reply);
@@ -154,9 +154,9 @@ pub(crate) fn run(
         return Ok(());
     }
     if role_change::is_role_change(&transaction) {
-        return role_change::start(cx, transaction, resolver, reply);
+        return role_change::start_role_change(cx, transaction, resolver, reply);
     }
-    check_log(cx.queue(), &transaction)?;
+    check_log(cx.lock_write_queue(), &transaction)?;
     save_session(cx.session, &transaction);
     let result = run_all(cx, &transaction, resolver, reply);
     end_savepoint(&cx.server().notifier, cx.session, &result);
@@ -173,7 +173,7 @@ fn save_session(session: &mut Session, transaction: &Transaction) {
 fn end_savepoint(notifier: &Notifier, session: &mut Session, result: &CommandResult) {
     match result {
         Ok(()) => session.release_savepoint(),
-        Err(_) => notifier.roll_back(session),
+        Err(_) => notifier.roll_back_session(session),
     }
 }
 
@@ -186,13 +186,13 @@ fn try_on_worker(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     if !transaction.commands().all(|(spec, _)| can_run_again(spec)) {
-        return long::start(cx, transaction, resolver, reply);
+        return long::offload_transaction(cx, transaction, resolver, reply);
     }
-    let result = check_log(cx.queue(), &transaction)
+    let result = check_log(cx.lock_write_queue(), &transaction)
         .and_then(|()| cx.run_offloadable(|cx| run_all(cx, &transaction, resolver, reply)));
     match result {
         Err(CommandError::Again(RestartReason::OtherThread)) => {
-            return long::start(cx, transaction, resolver, reply);
+            return long::offload_transaction(cx, transaction, resolver, reply);
         }
         Err(CommandError::Again(_)) => cx.session.resume_transaction(transaction),
         _ => unwatch_all(cx),
@@ -210,7 +210,7 @@ fn can_run_again(spec: &CommandSpec) -> bool {
 
 fn may_take_long((spec, args): (&CommandSpec, Args<'_>)) -> bool {
     let is_of_collection = COLLECTIONS.iter().any(|it| spec.categories.contains(*it));
-    spec.has(Properties::MAY_TAKE_LONG)
+    spec.has_property(CommandProperties::MAY_TAKE_LONG)
         || spec.may_take_long_if.is_some_and(|is_long| is_long(args))
         || spec.categories.contains(Categories::JSON)
         || is_of_collection && !spec.flags.contains(Flags::FAST)
@@ -227,7 +227,7 @@ fn may_take_long_once(transaction: &Transaction) -> bool {
 pub(crate) fn job_class(transaction: &Transaction) -> JobClass {
     if transaction.has_script() {
         JobClass::Script
-    } else if transaction.any_has_flag(Flags::ADMIN) {
+    } else if transaction.has_command_with_flag(Flags::ADMIN) {
         JobClass::Administration
     } else {
         JobClass::Long
@@ -237,12 +237,12 @@ pub(crate) fn job_class(transaction: &Transaction) -> JobClass {
 /// Returns whether a transaction only manages users, settings and connections, and so needs no key
 /// locks.
 pub(crate) fn is_admin_only(transaction: &Transaction) -> bool {
-    transaction.commands().all(|(spec, _)| spec.has(Properties::NEEDS_NO_KEY_LOCK))
-        && transaction.any_has_flag(Flags::ADMIN)
+    transaction.commands().all(|(spec, _)| spec.has_property(CommandProperties::NEEDS_NO_KEY_LOCK))
+        && transaction.has_command_with_flag(Flags::ADMIN)
 }
 
 /// Returns whether a transaction can be rerun after a cache miss.
-pub(crate) fn is_repeatable(transaction: &Transaction) -> bool {
+pub(crate) fn is_retryable(transaction: &Transaction) -> bool {
     transaction.commands().all(|(spec, _)| can_run_again(spec) && !spec.writes_all_keys())
 }
 
@@ -250,7 +250,9 @@ pub(crate) fn is_repeatable(transaction: &Transaction) -> bool {
 /// waits for other nodes, and must not hold a worker or a queue.
 fn waits_for_nodes(replicated: Option<&ReplicatedServerState>, transaction: &Transaction) -> bool {
     replicated.is_some()
-        && transaction.commands().any(|(spec, _)| spec.has(Properties::WAITS_FOR_NODES))
+        && transaction
+            .commands()
+            .any(|(spec, _)| spec.has_property(CommandProperties::WAITS_FOR_NODES))
         && !role_change::is_role_change(transaction)
 }
 
@@ -269,10 +271,10 @@ fn run_all(
     resolver: Resolver,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let result = cx.atomically(reply, |cx, reply| run_each(cx, transaction, resolver, reply));
+    let result = cx.run_atomically(reply, |cx, reply| run_each(cx, transaction, resolver, reply));
     result.map_err(|error| match error {
         CommandError::Again(_) | CommandError::Retry(_) | CommandError::NoLeader => error,
-        error => aborted(&error.to_string()),
+        error => exec_abort_error(&error.to_string()),
     })
 }
 
@@ -285,11 +287,11 @@ fn run_each(
     check_keys(cx, transaction)?;
     // Many small writes need as many copies as one large request, so they are charged in the same
     // way as in `charge_request`.
-    let mut copies = cx.server().data.start_memory_charge(cx.session.request_origin());
+    let mut copies = cx.server().data.new_memory_charge(cx.session.request_origin());
     let arguments: usize = transaction.commands().map(|(_, args)| args.len()).sum();
     let bytes = transaction.memory_usage() + arguments * ITEM_MEMORY_OVERHEAD;
     let in_change_stream = cx.server().data.change_stream().map_or(0, |_| bytes);
-    if bytes > LONG_WRITE
+    if bytes > LARGE_WRITE_BYTES
         && transaction.may_write()
         && cx.server().config.hot_settings().max_client_memory().is_none()
         && !copies.try_charge(bytes + in_change_stream)
@@ -297,21 +299,21 @@ fn run_each(
         return Err(NO_MEMORY);
     }
     let is_timed = transaction.has_script()
-        || cx.turn.access.thread() == ExecutionThread::WorkerInMovableUnit
+        || cx.turn.access.execution_thread() == ExecutionThread::WorkerInMovableUnit
             && (transaction.commands().len() > UNTIMED_COMMANDS
                 || transaction.commands().any(may_take_long));
-    let mut allowance = is_timed.then_some(TimeAllowance::TRANSACTION);
+    let mut allowance = is_timed.then_some(ExecutionTimeBudget::TRANSACTION);
     // Changes to the server cannot be rolled back, so the transaction must finish even if its
     // client is killed.
-    if transaction.any_has_flag(Flags::ADMIN) {
+    if transaction.has_command_with_flag(Flags::ADMIN) {
         cx.data_context().work_budget().ignore_client_kill();
     }
     let mut may_have_changed_users = false;
     let mut elements = 0;
-    reply.array(transaction.commands().len());
+    reply.array_header(transaction.commands().len());
     for (spec, args) in transaction.commands() {
         if elements > MAX_ELEMENTS_ON_WORKER
-            && cx.turn.access.thread() == ExecutionThread::WorkerInMovableUnit
+            && cx.turn.access.execution_thread() == ExecutionThread::WorkerInMovableUnit
         {
             return Err(RestartReason::OtherThread.into());
         }
@@ -330,15 +332,15 @@ fn run_each(
             // The permissions may have changed since the command was queued.
             let permitted = match may_have_changed_users {
                 _ if cx.session.request_origin().is_trusted() => Ok(()),
-                true => denial::check(&cx.server().acl, cx.session, entry.0, args),
+                true => denial::check_permissions(&cx.server().acl, cx.session, entry.0, args),
                 false => denial::check_initial_permissions(cx.session, entry.0, args),
             };
             permitted.map_err(|denial| deny(cx, entry.0, args, denial))?;
             cx.run_nested_command(entry, args, reply)
         });
         elements += cx.turn.access.element_reads().count();
-        may_have_changed_users |=
-            spec.flags.contains(Flags::ADMIN) && spec.has(Properties::MANAGES_USERS);
+        may_have_changed_users |= spec.flags.contains(Flags::ADMIN)
+            && spec.has_property(CommandProperties::MANAGES_USERS);
         let Err(error) = result else { continue };
         if is_ended_by(&error, transaction, cx.session) {
             return Err(error);
@@ -372,12 +374,13 @@ fn is_ended_by(error: &CommandError, transaction: &Transaction, session: &Sessio
 /// Refuses a transaction if the log would refuse the writes of one of its commands now. Otherwise
 /// only part of the transaction would take effect.
 fn check_log(state: &QueueState, transaction: &Transaction) -> CommandResult {
-    let refusal = match (transaction.any_has_flag(Flags::DENYOOM), transaction.may_write()) {
-        (true, _) => state.growth_error(),
+    let refusal = match (transaction.has_command_with_flag(Flags::DENYOOM), transaction.may_write())
+    {
+        (true, _) => state.write_admission_error(),
         (false, true) => state.fence_error(),
         (false, false) => None,
     };
-    refusal.map_or(Ok(()), |error| Err(aborted(&error.to_string())))
+    refusal.map_or(Ok(()), |error| Err(exec_abort_error(&error.to_string())))
 }
 
 /// Fails before the first command if the transaction writes, and one of its keys has a corrupt
@@ -395,7 +398,7 @@ fn check_keys(cx: &mut ServerContext<'_, '_>, transaction: &Transaction) -> Comm
                 number.and_then(|it| cx.server().data.databases().find(it)).unwrap_or(database);
         }
         let keys = spec.key_names(&args);
-        cx.data_context().in_database(database, |cx| cx.check_readable(keys))?;
+        cx.data_context().with_database(database, |cx| cx.check_readable(keys))?;
     }
     Ok(())
 }
@@ -409,13 +412,14 @@ pub(crate) fn abort(session: &mut Session, turn: &mut RequestExecutor<'_>) {
 
 /// Returns `true` if no watched key has been written or has expired since `WATCH`.
 fn are_unchanged(data: &Data, watched: &WatchedKeys, flag: &WatchFlag, now: UnixMillis) -> bool {
-    if flag.is_raised() || watched.earliest_expiry().is_some_and(|at| at <= now) {
+    if flag.is_triggered() || watched.earliest_expiry().is_some_and(|at| at <= now) {
         return false;
     }
     // After a split of the shard, the old queue does not detect writes to the key.
-    let has_moved =
-        |(_, key, watched): (Database, &[u8], WatchedKey)| data.queue_of(key) != watched.queue_id;
-    !data.has_several_queues() || !watched.iter().any(has_moved)
+    let has_moved = |(_, key, watched): (Database, &[u8], WatchedKey)| {
+        data.queue_for_key(key) != watched.queue_id
+    };
+    !data.has_multiple_queues() || !watched.iter().any(has_moved)
 }
 
 /// Records that a queued command is no longer permitted, and returns its error.
@@ -424,18 +428,20 @@ fn deny(
     cx: &mut ServerContext<'_, '_>,
     spec: &CommandSpec,
     args: Args<'_>,
-    denial: Denial,
+    denial: PermissionDenial,
 ) -> CommandError {
     let acl = &cx.server().acl;
-    if cx.turn.access.is_new_event() {
-        denial::record(acl, cx.session, (spec, args), denial, LogContext::Multi);
+    if cx.turn.access.register_stats_event() {
+        denial::log_acl_denial(acl, cx.session, (spec, args), denial, LogContext::Multi);
     }
     // These messages match the ones that Redis uses in this situation.
     let reason = match denial {
-        Denial::Command => "no permission to execute the command or subcommand",
-        Denial::Database => "no permission to access the database",
-        Denial::Key(_) | Denial::AllValues => "no permission to touch the specified keys",
-        Denial::Channel(_) => {
+        PermissionDenial::Command => "no permission to execute the command or subcommand",
+        PermissionDenial::Database => "no permission to access the database",
+        PermissionDenial::Key(_) | PermissionDenial::AllValues => {
+            "no permission to touch the specified keys"
+        }
+        PermissionDenial::Channel(_) => {
             "no permission to access one of the channels used as arguments to the command"
         }
     };

@@ -50,15 +50,15 @@ impl<'s> RequestExecutor<'s> {
         cold_reads: &'s ColdReadDetector,
         touched: &'s TouchedQueues,
     ) -> RequestExecutor<'s> {
-        let began = clock::monotonic();
+        let began = clock::monotonic_now();
         let stats = server.stats.worker(worker);
-        let clock = match server.replica.refuses_writes() && !sender.is_trusted() {
+        let clock = match server.replica.is_read_only() && !sender.is_trusted() {
             true => ReadClock::Running,
             false => ReadClock::Expiry,
         };
         RequestExecutor {
             server,
-            access: DataAccess::new(&server.data, sender, clock, stats.lookups()),
+            access: DataAccess::new(&server.data, sender, clock, stats.lookup_counters()),
             worker,
             touched,
             stats,
@@ -69,7 +69,7 @@ impl<'s> RequestExecutor<'s> {
             may_change_role: false,
             received: None,
             postponed_job: None,
-            unit: UnitOfWork::on_worker(server.data.start_memory_charge(sender)),
+            unit: UnitOfWork::on_worker(server.data.new_memory_charge(sender)),
         }
     }
 
@@ -84,17 +84,17 @@ impl<'s> RequestExecutor<'s> {
     /// Returns whether reads are likely to need the disk.
     #[inline(always)]
     pub fn expects_disk_reads(&self) -> bool {
-        self.access.data().exceeds_memory() || self.cold_reads.is_active(self.began)
+        self.access.data().is_larger_than_memory() || self.cold_reads.is_active(self.began)
     }
 
     /// Takes this thread's recorded cache misses, so that they can be fetched before the request is
     /// retried.
     #[cold]
     pub(crate) fn take_cache_misses(&self, session: &mut Session) -> CacheMisses {
-        if !session.wait_state().has_fetched() {
+        if !session.wait_state().has_fetched_from_disk() {
             self.stats.record_disk_wait();
         }
-        session.wait_state_mut().record_fetch();
+        session.wait_state_mut().record_disk_fetch();
         self.cold_reads.record_miss(self.began);
         CacheMisses::take()
     }
@@ -102,8 +102,8 @@ impl<'s> RequestExecutor<'s> {
     /// Unwatches all of a session's keys.
     pub(crate) fn unwatch(&mut self, session: &mut Session) {
         let access = &mut self.access;
-        self.server.unwatch_with(session.take_watched(), |queue_id, key, flag| {
-            access.queue(queue_id).unwatch(key, flag);
+        self.server.unwatch_with_held_lock(session.take_watched_keys(), |queue_id, key, flag| {
+            access.lock_queue(queue_id).unwatch(key, flag);
         });
     }
 

@@ -21,7 +21,7 @@
 //!   transaction also restores its session. Changes to the server itself cannot be rolled back, so
 //!   a unit with such commands is never rerun.
 //! - A single command checks its limits before it writes, so only scripts, transactions and
-//!   [resumed](super::resumed) commands need [`atomically`](ServerContext::atomically).
+//!   [resumed](super::resumed) commands need [`run_atomically`](ServerContext::run_atomically).
 //! - A unit that has written commits only if its reply is complete, unless its client has turned
 //!   replies off.
 //! - Statistics and logs record work as it happens, but
@@ -35,13 +35,13 @@ use std::sync::Arc;
 use aryavarth_connections::clients::Publication;
 use aryavarth_connections::net::OutputBuffer;
 use aryavarth_connections::notify::Notifier;
-use aryavarth_keyspace::error::{CommandError, CommandResult, LONG_REPLY_OF_WRITE, RestartReason};
+use aryavarth_keyspace::error::{CommandError, CommandResult, RestartReason, WRITE_REPLY_TOO_LONG};
 use aryavarth_keyspace::memory::MemoryCharge;
 use aryavarth_resp::Reply;
 use aryavarth_write_path::BatchId;
 
 use self::time::DedicatedThreadState;
-pub(super) use self::time::TimeAllowance;
+pub(super) use self::time::ExecutionTimeBudget;
 use crate::catalog::Catalog;
 use crate::run::ServerContext;
 use crate::server::Server;
@@ -55,7 +55,7 @@ pub(crate) enum DeferredEffect {
     /// A message of `PUBLISH` or `SPUBLISH`.
     Message(Publication),
     MonitorLine(Publication),
-    Events(events::HeldKeyspaceEvents),
+    Events(events::BufferedKeyspaceEvents),
 }
 
 impl DeferredEffect {
@@ -184,7 +184,7 @@ impl<'s> UnitOfWork<'s> {
 }
 
 /// Builds the `EXECABORT` error for a rejected `EXEC`, which discards the transaction.
-pub(crate) fn aborted(why: &str) -> CommandError {
+pub(crate) fn exec_abort_error(why: &str) -> CommandError {
     let why = why.strip_prefix("ERR ").unwrap_or(why);
     CommandError::new(format!("{}{why}", aryavarth_resp::EXEC_ABORT_PREFIX))
 }
@@ -194,10 +194,10 @@ impl ServerContext<'_, '_> {
     /// the libraries are still loading.
     pub(crate) fn catalog(&mut self) -> Result<Arc<Catalog>, CommandError> {
         let server = self.server();
-        let may_wait = self.may_run_again_on_worker();
+        let may_wait = self.can_retry_on_worker();
         match self.turn.unit.catalog() {
             Some(own) => Ok(Arc::clone(own)),
-            None if may_wait => server.loaded_catalog()?.ok_or(RestartReason::Catalog.into()),
+            None if may_wait => server.catalog_if_loaded()?.ok_or(RestartReason::Catalog.into()),
             None => server.catalog.current_catalog(&server.data),
         }
     }
@@ -209,13 +209,13 @@ impl ServerContext<'_, '_> {
     /// - fails with an error that [requires a rollback](CommandError::rolls_back_request), or
     /// - writes data and produces a reply that has to be truncated.
     #[inline]
-    pub(super) fn atomically(
+    pub(super) fn run_atomically(
         &mut self,
         reply: &mut Reply<'_>,
         work: impl FnOnce(&mut Self, &mut Reply<'_>) -> CommandResult,
     ) -> CommandResult {
         // The queue stays locked from here on, so no other write can interleave.
-        let savepoint = self.queue().savepoint();
+        let savepoint = self.lock_write_queue().savepoint();
         let replied = reply.savepoint();
         let effects = self.turn.unit.effects.len();
         let memory = self.turn.unit.memory.charged_bytes();
@@ -229,24 +229,24 @@ impl ServerContext<'_, '_> {
         if let Some(held) = held {
             self.turn.unit.effects.insert(effects, DeferredEffect::Events(held));
         }
-        if self.turn.access.attempt().had_cache_miss() {
+        if self.turn.access.non_blocking_attempt().had_cache_miss() {
             result = Err(RestartReason::Records.into());
         } else if self.is_reply_undeliverable(reply)
             && result.is_ok()
-            && (self.queue().open_batch_size().0 > savepoint.operations
+            && (self.lock_write_queue().open_batch_size().0 > savepoint.operations
                 || self.turn.unit.catalog().as_deref().map(Arc::as_ptr) != catalog)
         {
-            result = Err(LONG_REPLY_OF_WRITE);
+            result = Err(WRITE_REPLY_TOO_LONG);
         }
         if result.as_ref().is_err_and(CommandError::rolls_back_request) {
-            self.queue().roll_back(savepoint);
+            self.lock_write_queue().roll_back(savepoint);
             reply.roll_back_to(replied);
             self.turn.unit.effects.truncate(effects);
             self.turn.unit.memory.shrink_to(memory);
             // Restore the database only if it has changed. `select` also updates `CLIENT LIST`, and
             // a previously blocked client may since have selected a different database.
             if self.session.database() != database {
-                self.session.select(database);
+                self.session.select_database(database);
             }
             self.call.depends = depends;
         }

@@ -22,7 +22,7 @@ const LOADED_PART: usize = 4;
 
 /// How a script entered the cache, which determines whether it can be evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CacheReason {
+pub enum ScriptOrigin {
     Evaluated,
     Loaded,
 }
@@ -34,7 +34,7 @@ pub struct ScriptCacheFull;
 #[derive(Debug)]
 struct Cached {
     script: Arc<Script>,
-    reason: CacheReason,
+    reason: ScriptOrigin,
     /// Whether the script has been used since it was last considered for eviction.
     is_used: AtomicBool,
 }
@@ -63,9 +63,9 @@ impl ScriptCache {
 
     /// Returns whether a script is cached and will be retained for at least as long as `reason`
     /// requires.
-    pub fn is_retained(&self, sha: &str, reason: CacheReason) -> bool {
+    pub fn is_retained(&self, sha: &str, reason: ScriptOrigin) -> bool {
         let is_enough =
-            |it: &Cached| reason == CacheReason::Evaluated || it.reason == CacheReason::Loaded;
+            |it: &Cached| reason == ScriptOrigin::Evaluated || it.reason == ScriptOrigin::Loaded;
         self.by_sha.get(sha.as_bytes()).is_some_and(is_enough)
     }
 
@@ -76,7 +76,7 @@ impl ScriptCache {
     pub fn add(
         &mut self,
         script: &Arc<Script>,
-        reason: CacheReason,
+        reason: ScriptOrigin,
         limit: usize,
     ) -> Result<(), ScriptCacheFull> {
         let sha = script.sha();
@@ -85,15 +85,15 @@ impl ScriptCache {
             return Ok(());
         }
         match reason {
-            CacheReason::Evaluated => {
+            ScriptOrigin::Evaluated => {
                 self.make_room(bytes, limit / EVALUATED_PART);
                 self.evaluated_bytes += bytes;
                 self.evaluated.push_back(sha.to_owned());
             }
-            CacheReason::Loaded if self.loaded_bytes + bytes > limit / LOADED_PART => {
+            ScriptOrigin::Loaded if self.loaded_bytes + bytes > limit / LOADED_PART => {
                 return Err(ScriptCacheFull);
             }
-            CacheReason::Loaded => self.loaded_bytes += bytes,
+            ScriptOrigin::Loaded => self.loaded_bytes += bytes,
         }
         let is_used = AtomicBool::new(false);
         let cached = Cached { script: Arc::clone(script), reason, is_used };
@@ -116,7 +116,7 @@ impl ScriptCache {
     /// Evicts the oldest `EVAL` script, or gives it a second chance if it was used recently.
     fn remove_oldest(&mut self) {
         let Some(sha) = self.evaluated.pop_front() else { return };
-        match self.by_sha.get(sha.as_bytes()).filter(|it| it.reason == CacheReason::Evaluated) {
+        match self.by_sha.get(sha.as_bytes()).filter(|it| it.reason == ScriptOrigin::Evaluated) {
             Some(cached) if cached.is_used.swap(false, Ordering::Relaxed) => {
                 self.evaluated.push_back(sha);
             }
@@ -151,11 +151,11 @@ mod tests {
         let mut cache = ScriptCache::default();
         let used = script(0);
         let loaded = script(1);
-        cache.add(&used, CacheReason::Evaluated, 256 << 20).unwrap();
-        cache.add(&loaded, CacheReason::Evaluated, 256 << 20).unwrap();
-        cache.add(&loaded, CacheReason::Loaded, 256 << 20).unwrap();
+        cache.add(&used, ScriptOrigin::Evaluated, 256 << 20).unwrap();
+        cache.add(&loaded, ScriptOrigin::Evaluated, 256 << 20).unwrap();
+        cache.add(&loaded, ScriptOrigin::Loaded, 256 << 20).unwrap();
         for number in 2..150_000 {
-            cache.add(&script(number), CacheReason::Evaluated, 256 << 20).unwrap();
+            cache.add(&script(number), ScriptOrigin::Evaluated, 256 << 20).unwrap();
             assert!(number % 1000 != 0 || cache.find(used.sha()).is_some());
         }
         assert!(cache.find(used.sha()).is_some() && cache.find(loaded.sha()).is_some());
@@ -173,10 +173,11 @@ mod tests {
         let mut cache = ScriptCache::default();
         let limit = 32 << 20;
         for number in 0..20 {
-            cache.add(&long(number), CacheReason::Evaluated, limit).unwrap();
+            cache.add(&long(number), ScriptOrigin::Evaluated, limit).unwrap();
         }
         assert!(cache.memory_usage() <= 2 << 20);
-        let loaded = (0..20).filter(|it| cache.add(&long(*it), CacheReason::Loaded, limit).is_ok());
+        let loaded =
+            (0..20).filter(|it| cache.add(&long(*it), ScriptOrigin::Loaded, limit).is_ok());
         assert_eq!(loaded.count(), 7);
     }
 }

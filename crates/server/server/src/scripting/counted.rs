@@ -24,18 +24,18 @@ pub(crate) fn interpreter_memory() -> usize {
 }
 
 /// An interpreter whose memory is included in [`interpreter_memory`] until it is dropped.
-pub(super) struct CountedInterpreter {
+pub(super) struct MemoryTrackedInterpreter {
     /// The interpreter is boxed because every script moves it out of its thread-local slot and
     /// back.
     interpreter: Box<Interpreter>,
     counted: usize,
 }
 
-impl CountedInterpreter {
-    pub fn new(config: &LiveConfig) -> Result<CountedInterpreter, CommandError> {
+impl MemoryTrackedInterpreter {
+    pub fn new(config: &LiveConfig) -> Result<MemoryTrackedInterpreter, CommandError> {
         let limit = config.hot_settings().script_memory_limit();
         let interpreter = Interpreter::new(limit).map_err(CommandError::from_reason)?;
-        Ok(CountedInterpreter { interpreter: Box::new(interpreter), counted: 0 })
+        Ok(MemoryTrackedInterpreter { interpreter: Box::new(interpreter), counted: 0 })
     }
 
     /// Calls `work` with the interpreter, and then updates the memory total.
@@ -57,7 +57,7 @@ impl CountedInterpreter {
     }
 }
 
-impl Deref for CountedInterpreter {
+impl Deref for MemoryTrackedInterpreter {
     type Target = Interpreter;
 
     fn deref(&self) -> &Interpreter {
@@ -65,7 +65,7 @@ impl Deref for CountedInterpreter {
     }
 }
 
-impl Drop for CountedInterpreter {
+impl Drop for MemoryTrackedInterpreter {
     fn drop(&mut self) {
         self.count(0);
     }

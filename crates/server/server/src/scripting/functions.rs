@@ -7,12 +7,12 @@ use std::time::Duration;
 use aryavarth_base::clock;
 use aryavarth_keyspace::RequestOrigin;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_lua::{FunctionInfo, Host, Interpreter, Library, LogLevel, Random, ScriptControl};
+use aryavarth_lua::{FunctionInfo, Host, Interpreter, Library, LogLevel, ScriptControl, ScriptRng};
 use aryavarth_os::process::thread_cpu_time;
 use aryavarth_resp::{OwnedRequest, Reply};
 use aryavarth_settings::LiveConfig;
 use aryavarth_topology::reserved::INDEX_LIBRARY;
-use aryavarth_types::catalog::{CatalogEntry, IfExists};
+use aryavarth_types::catalog::{CatalogEntry, ConflictPolicy};
 
 use super::with_interpreter;
 
@@ -96,7 +96,7 @@ impl Libraries {
         &mut self,
         config: &LiveConfig,
         code: &[u8],
-        if_exists: IfExists,
+        if_exists: ConflictPolicy,
         origin: LibraryOrigin,
     ) -> CommandResult {
         let library = Library::new(code).map_err(CommandError::from_reason)?;
@@ -107,7 +107,7 @@ impl Libraries {
             return Err(CommandError::text("ERR the definition of an index is malformed"));
         }
         let old = self.loaded.remove(&name);
-        if old.is_some() && if_exists == IfExists::Refuse {
+        if old.is_some() && if_exists == ConflictPolicy::Refuse {
             return Err(CommandError::from_reason(format!("Library '{name}' already exists")));
         }
         let loaded = load(config, library, origin)?;
@@ -125,12 +125,12 @@ impl Libraries {
     }
 
     /// Returns the loaded libraries, keyed by their source code.
-    pub fn by_source_code(&self) -> HashMap<&[u8], &Arc<LoadedLibrary>> {
+    pub fn index_by_source_code(&self) -> HashMap<&[u8], &Arc<LoadedLibrary>> {
         self.iter().map(|loaded| (loaded.library.code(), loaded)).collect()
     }
 
     /// Adds a library that was already loaded for an earlier version of the catalog.
-    pub fn reuse(&mut self, loaded: &Arc<LoadedLibrary>) {
+    pub fn insert_loaded(&mut self, loaded: &Arc<LoadedLibrary>) {
         self.loaded.insert(loaded.library.name().to_owned(), Arc::clone(loaded));
     }
 
@@ -140,7 +140,7 @@ impl Libraries {
     }
 
     /// Retains the code of a stored library that cannot be loaded. Its functions are unavailable.
-    pub fn keep_unloaded(&mut self, code: &[u8]) {
+    pub fn insert_unloadable_library(&mut self, code: &[u8]) {
         if let Ok(library) = Library::new(code) {
             self.unloaded.insert(library.name().to_owned(), library);
         }
@@ -186,22 +186,22 @@ struct LoadingHost {
     since: Duration,
     cpu_time_before: Duration,
     /// A fresh random generator, so that every thread that loads the library sees the same numbers.
-    random: Random,
+    random: ScriptRng,
 }
 
 impl LoadingHost {
     fn new(origin: LibraryOrigin) -> LoadingHost {
         LoadingHost {
             limit: origin.loading_time(),
-            since: clock::monotonic(),
+            since: clock::monotonic_now(),
             cpu_time_before: thread_cpu_time(),
-            random: Random::default(),
+            random: ScriptRng::default(),
         }
     }
 
     fn has_used(&self, cpu_time: Duration) -> bool {
         // Check the monotonic clock first, because it is cheaper to read than the CPU time.
-        clock::monotonic().saturating_sub(self.since) >= cpu_time
+        clock::monotonic_now().saturating_sub(self.since) >= cpu_time
             && thread_cpu_time().saturating_sub(self.cpu_time_before) >= cpu_time
     }
 }
@@ -231,7 +231,7 @@ impl Host for LoadingHost {
         LONGEST_BLOCK
     }
 
-    fn random(&self) -> &Random {
+    fn random(&self) -> &ScriptRng {
         &self.random
     }
 }

@@ -12,7 +12,7 @@ use aryavarth_lua::Interpreter;
 use aryavarth_settings::LiveConfig;
 use parking_lot::Mutex;
 
-use super::counted::CountedInterpreter;
+use super::counted::MemoryTrackedInterpreter;
 use super::functions::{LoadedLibrary, ensure_loaded};
 use super::with_interpreter;
 
@@ -21,9 +21,9 @@ const MAX_SPARE: usize = 8;
 
 /// A pool of spare interpreters for slow libraries, ordered from least to most recently used.
 #[derive(Default)]
-pub(crate) struct LibraryInterpreters(Mutex<VecDeque<CountedInterpreter>>);
+pub(crate) struct InterpreterPool(Mutex<VecDeque<MemoryTrackedInterpreter>>);
 
-impl LibraryInterpreters {
+impl InterpreterPool {
     /// Calls `work` with an interpreter in which the library is loaded.
     ///
     /// # Errors
@@ -41,7 +41,7 @@ impl LibraryInterpreters {
             return with_interpreter(config, run)?;
         }
         let mut interpreter =
-            self.take(loaded, thread)?.map_or_else(|| CountedInterpreter::new(config), Ok)?;
+            self.take(loaded, thread)?.map_or_else(|| MemoryTrackedInterpreter::new(config), Ok)?;
         let outcome = interpreter.run(run)?;
         let mut spare = self.0.lock();
         if !interpreter.is_oversized() && spare.len() < MAX_SPARE {
@@ -58,7 +58,7 @@ impl LibraryInterpreters {
         &self,
         loaded: &LoadedLibrary,
         thread: ExecutionThread,
-    ) -> Result<Option<CountedInterpreter>, CommandError> {
+    ) -> Result<Option<MemoryTrackedInterpreter>, CommandError> {
         let mut spare = self.0.lock();
         match spare.iter().rposition(|interpreter| interpreter.has_library(&loaded.library)) {
             Some(place) => Ok(spare.remove(place)),
@@ -73,5 +73,5 @@ fn load(interpreter: &mut Interpreter, loaded: &LoadedLibrary) -> CommandResult 
     // The library has loaded successfully before, so a failure can only be due to a memory or time
     // limit.
     ensure_loaded(interpreter, &loaded.library)
-        .map_err(|why| CommandError::from_reason(why).into_limit())
+        .map_err(|why| CommandError::from_reason(why).into_limit_error())
 }

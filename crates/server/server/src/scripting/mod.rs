@@ -19,14 +19,14 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use aryavarth_keyspace::error::CommandError;
-use aryavarth_lua::{Interpreter, MAX_CODE_LEN, Random, Script, sha1_hex};
+use aryavarth_lua::{Interpreter, MAX_CODE_LEN, Script, ScriptRng, sha1_hex};
 use aryavarth_settings::LiveConfig;
 use parking_lot::RwLock;
 
-use self::cache::{CacheReason, ScriptCache};
-use self::counted::CountedInterpreter;
+use self::cache::{ScriptCache, ScriptOrigin};
+use self::counted::MemoryTrackedInterpreter;
 pub(crate) use self::counted::interpreter_memory;
-use self::interpreters::LibraryInterpreters;
+use self::interpreters::InterpreterPool;
 use self::running::RunningScripts;
 
 /// Stack size in bytes of the threads that run scripts. It is large because JSON may be nested 1000
@@ -38,7 +38,7 @@ pub(crate) const MAX_COMPILED_ON_WORKER: usize = 64 << 10;
 
 thread_local! {
     /// This thread's Lua interpreter. Each thread compiles a script once, when it first needs it.
-    static INTERPRETER: Cell<Option<CountedInterpreter>> = const { Cell::new(None) };
+    static INTERPRETER: Cell<Option<MemoryTrackedInterpreter>> = const { Cell::new(None) };
 }
 
 /// A server's script cache, running scripts and library interpreters.
@@ -46,9 +46,9 @@ thread_local! {
 pub struct Scripting {
     scripts: RwLock<ScriptCache>,
     pub(crate) running: RunningScripts,
-    pub(crate) libraries: LibraryInterpreters,
+    pub(crate) libraries: InterpreterPool,
     /// The random number generator behind Lua's `math.random`.
-    pub(crate) random: Random,
+    pub(crate) random: ScriptRng,
 }
 
 impl Scripting {
@@ -68,7 +68,7 @@ impl Scripting {
         &self,
         config: &LiveConfig,
         body: &[u8],
-        reason: CacheReason,
+        reason: ScriptOrigin,
     ) -> Result<Arc<Script>, CommandError> {
         if body.len() >= MAX_CODE_LEN {
             return Err(TOO_LONG);
@@ -84,7 +84,7 @@ impl Scripting {
         let script = Arc::new(Script::new(body).map_err(CommandError::from_reason)?);
         // A large `EVAL` script is compiled later, on the thread that runs it, so that other
         // clients are not delayed.
-        if reason == CacheReason::Loaded || !is_long(&script) {
+        if reason == ScriptOrigin::Loaded || !is_too_large_for_worker(&script) {
             let compiled = with_interpreter(config, |interpreter| interpreter.compile(&script))?;
             compiled.map_err(CommandError::from_reason)?;
         }
@@ -106,7 +106,7 @@ impl Scripting {
 }
 
 /// Returns whether a script is too large to compile on a worker without delaying its clients.
-pub(crate) fn is_long(script: &Script) -> bool {
+pub(crate) fn is_too_large_for_worker(script: &Script) -> bool {
     script.body().len() > MAX_COMPILED_ON_WORKER
 }
 
@@ -126,7 +126,8 @@ pub(crate) fn with_interpreter<R>(
 ) -> Result<R, CommandError> {
     // Take the interpreter out of its slot, because a script's command may load a library, which
     // needs another interpreter.
-    let mut current = INTERPRETER.take().map_or_else(|| CountedInterpreter::new(config), Ok)?;
+    let mut current =
+        INTERPRETER.take().map_or_else(|| MemoryTrackedInterpreter::new(config), Ok)?;
     let result = current.run(work)?;
     // Drop an interpreter that has grown large, because a new one is cheaper than one with little
     // free memory.

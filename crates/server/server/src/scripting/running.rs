@@ -35,7 +35,7 @@ impl RunningScript {
             kind,
             name: name.to_owned(),
             request,
-            since: clock::monotonic(),
+            since: clock::monotonic_now(),
             is_killed: AtomicBool::new(false),
             has_written: AtomicBool::new(false),
         }
@@ -82,7 +82,7 @@ impl RunningScripts {
     }
 
     /// Returns the script that has been running the longest.
-    pub fn oldest(&self) -> Option<Arc<RunningScript>> {
+    pub fn longest_running(&self) -> Option<Arc<RunningScript>> {
         self.0.lock().first().cloned()
     }
 

@@ -24,7 +24,7 @@ pub(crate) fn write_delay_deadline(
     (spec, args): (&CommandSpec, Args<'_>),
     read_at: Duration,
 ) -> Option<Duration> {
-    let now = clock::monotonic();
+    let now = clock::monotonic_now();
     // The replication stream is never slowed: a primary disconnects a replica that lags.
     if session.request_origin().is_trusted()
         || session.database() != Database::FIRST
@@ -36,9 +36,11 @@ pub(crate) fn write_delay_deadline(
     let keys: Vec<&[u8]> = match transaction {
         Some(queued) => {
             let first_keys = queued.commands().take(COMPARED_KEYS);
-            first_keys.filter_map(|(spec, args)| args.get(spec.keys(&args).next()?)).collect()
+            first_keys
+                .filter_map(|(spec, args)| args.get(spec.key_indexes(&args).next()?))
+                .collect()
         }
-        None => spec.keys(&args).take(COMPARED_KEYS).filter_map(|at| args.get(at)).collect(),
+        None => spec.key_indexes(&args).take(COMPARED_KEYS).filter_map(|at| args.get(at)).collect(),
     };
     Some(indexer.throttle_deadline(&keys, now)?.min(read_at + LONGEST_DELAY))
 }

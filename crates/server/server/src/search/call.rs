@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use aryavarth::Effect;
+use aryavarth::WriteEffect;
 use aryavarth_base::clock;
-use aryavarth_indexer::{Definition, SearchCall, UncommittedWrites};
+use aryavarth_indexer::{IndexDefinition, SearchCall, UncommittedWrites};
 use aryavarth_keyspace::RequestOrigin;
 use aryavarth_keyspace::error::{CommandError, CommandResult, NO_MEMORY};
 use aryavarth_keyspace::handles::access::ReadSource;
@@ -21,11 +21,11 @@ const IN_SHARDED_TRANSACTION: CommandError = CommandError::limit(
 /// Builds the context in which a search sees the same writes as an ordinary read would.
 pub(crate) fn prepare_search_call(
     cx: &mut ServerContext<'_, '_>,
-    definition: &Definition,
+    definition: &IndexDefinition,
 ) -> Result<SearchCall, CommandError> {
     let data = &*cx.server().data;
     let queue_id = cx.call.queue_id;
-    let began = clock::monotonic();
+    let began = clock::monotonic_now();
     let server = Arc::clone(cx.server());
     let holds_keys = cx.mode == CommandMode::Transaction;
     // For a search inside a transaction or script, measure from `read_at`, which is when that
@@ -37,26 +37,26 @@ pub(crate) fn prepare_search_call(
     let access = &cx.turn.access;
     let is_replicated = data.cluster().is_some() && !data.is_sharded();
     let mut call = SearchCall {
-        client: Arc::clone(cx.session.caller().flags),
+        client: Arc::clone(cx.session.caller_context().flags),
         sender: cx.session.request_origin(),
         clock: access.clock(),
         earlier: Vec::new(),
         uncommitted: UncommittedWrites::default(),
-        shard: (is_replicated && !access.holds_records_lock()).then_some(queue_id),
-        is_loading: match (cx.session.request_origin(), access.source()) {
+        shard: (is_replicated && !access.holds_apply_lock()).then_some(queue_id),
+        is_loading: match (cx.session.request_origin(), access.read_source()) {
             (RequestOrigin::Server, _) => None,
             // A dataset replacement does not wait for these searches, so they must check for
             // incomplete data themselves.
             (RequestOrigin::Node, _) | (_, ReadSource::Follower) => {
                 Some(cx.server().loading.active_flag())
             }
-            _ => Some(cx.server().loading.refusal_flag()),
+            _ => Some(cx.server().loading.reject_clients_flag()),
         },
         began,
         delays_others: Box::new(move || always_delays || server.jobs.has_waiting_searches()),
         delays_since,
     };
-    let sees_uncommitted = cx.data_context().sees_uncommitted();
+    let sees_uncommitted = cx.data_context().sees_uncommitted_writes();
     match cx.mode {
         CommandMode::Transaction if data.is_sharded() => return Err(IN_SHARDED_TRANSACTION),
         _ if !sees_uncommitted => {}
@@ -69,21 +69,22 @@ pub(crate) fn prepare_search_call(
 fn copy_uncommitted(
     call: &mut SearchCall,
     cx: &mut ServerContext<'_, '_>,
-    definition: &Definition,
+    definition: &IndexDefinition,
 ) -> CommandResult {
-    let mut charge = cx.server().data.start_memory_charge(call.sender);
+    let mut charge = cx.server().data.new_memory_charge(call.sender);
     let schema = &definition.schema;
     let mut has_room = true;
-    cx.queue().for_each_uncommitted(|write| {
+    cx.lock_write_queue().for_each_uncommitted_write(|write| {
         if write.keyspace == ELEMENTS.number || schema.covers_key(write.key) {
-            let length = if let Effect::Set { value, .. } = write.effect { value.len() } else { 0 };
+            let length =
+                if let WriteEffect::Set { value, .. } = write.effect { value.len() } else { 0 };
             has_room =
                 has_room && charge.try_charge(write.key.len() + length + ITEM_MEMORY_OVERHEAD);
             has_room.then(|| call.uncommitted.add(write));
         }
     });
-    if let Some(newest) = cx.queue().newest_uncommitted() {
-        cx.call.depend_on(newest);
+    if let Some(newest) = cx.lock_write_queue().newest_uncommitted_batch() {
+        cx.call.add_commit_dependency(newest);
     }
     if has_room { Ok(()) } else { Err(NO_MEMORY) }
 }

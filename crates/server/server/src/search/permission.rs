@@ -5,7 +5,7 @@ use std::sync::Arc;
 use aryavarth_acl::User;
 use aryavarth_acl::spec::flags::KeyFlags;
 use aryavarth_acl::spec::{CommandList, CommandSpec};
-use aryavarth_indexer::Definition;
+use aryavarth_indexer::IndexDefinition;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_topology::Database;
 
@@ -34,19 +34,19 @@ impl IndexPermissions {
         IndexPermissions { user, spec: cx.spec, commands: cx.server().acl.commands }
     }
 
-    fn cover(&self, definition: &Definition, access: KeyFlags) -> bool {
+    fn cover(&self, definition: &IndexDefinition, access: KeyFlags) -> bool {
         let mut prefixes = definition.schema.prefixes.iter();
         let user = self.user.as_ref();
         user.is_none_or(|user| prefixes.all(|it| user.permits_prefix(self.spec, it, access)))
     }
 
     /// Checks that the user may read all keys that the index could cover.
-    pub fn check_read(&self, definition: &Definition) -> CommandResult {
+    pub fn check_read_permission(&self, definition: &IndexDefinition) -> CommandResult {
         if self.cover(definition, KeyFlags::ACCESS) { Ok(()) } else { Err(MAY_NOT_QUERY) }
     }
 
     /// Checks that the user may read and write all keys that the index could cover.
-    pub fn check_change(&self, definition: &Definition) -> CommandResult {
+    pub fn check_modify_permission(&self, definition: &IndexDefinition) -> CommandResult {
         let needed = [KeyFlags::ACCESS, KeyFlags::DELETE];
         if needed.into_iter().all(|access| self.cover(definition, access)) {
             Ok(())
@@ -57,7 +57,7 @@ impl IndexPermissions {
 
     /// Applies `change` to the catalog, and fails unless the user may modify every index whose
     /// names or schema changed.
-    pub fn apply_checked(
+    pub fn apply_if_permitted(
         &self,
         catalog: &mut Catalog,
         change: impl FnOnce(&mut Catalog) -> CommandResult,
@@ -78,23 +78,23 @@ impl IndexPermissions {
                 let mut names = definition.aliases.iter().chain([&definition.name]);
                 if names.any(|name| other.find_index(name).is_none_or(|it| it.id != definition.id))
                 {
-                    self.check_change(definition)?;
+                    self.check_modify_permission(definition)?;
                 }
             }
         }
         Ok(())
     }
 
-    /// Like [`apply_checked`](IndexPermissions::apply_checked), for a command that supplies whole
+    /// Like [`apply_if_permitted`](IndexPermissions::apply_if_permitted), for a command that supplies whole
     /// catalog entries. The user must also be allowed to run the command that would normally make
     /// each change.
-    pub fn apply_entries_checked(
+    pub fn apply_entries_if_permitted(
         &self,
         catalog: &mut Catalog,
         change: impl FnOnce(&mut Catalog) -> CommandResult,
     ) -> CommandResult {
         let before = catalog.indexes.clone();
-        self.apply_checked(catalog, change)?;
+        self.apply_if_permitted(catalog, change)?;
         for (one, other, of_index, of_alias) in [
             (&catalog.indexes, &before, "ft.create", "ft.aliasadd"),
             (&before, &catalog.indexes, "ft.dropindex", "ft.aliasdel"),
@@ -114,10 +114,10 @@ impl IndexPermissions {
         Ok(())
     }
 
-    fn check_command(&self, name: &str, definition: &Definition) -> CommandResult {
+    fn check_command(&self, name: &str, definition: &IndexDefinition) -> CommandResult {
         let spec = self.commands.find(name.as_bytes()).expect("the command exists");
         let usual = IndexPermissions { user: self.user.clone(), spec, commands: self.commands };
-        usual.check_change(definition).map_err(|_| {
+        usual.check_modify_permission(definition).map_err(|_| {
             let index = definition.name.escape_ascii();
             CommandError::new(format!(
                 "NOPERM User must be allowed to run '{name}' for the index {index}"
@@ -127,9 +127,12 @@ impl IndexPermissions {
 }
 
 /// Fails unless the connection may search an index.
-pub(crate) fn check_access(cx: &ServerContext<'_, '_>, definition: &Definition) -> CommandResult {
+pub(crate) fn check_access(
+    cx: &ServerContext<'_, '_>,
+    definition: &IndexDefinition,
+) -> CommandResult {
     if cx.session.database() != Database::FIRST {
         return Err(OTHER_DATABASE);
     }
-    IndexPermissions::from_context(cx).check_read(definition)
+    IndexPermissions::from_context(cx).check_read_permission(definition)
 }

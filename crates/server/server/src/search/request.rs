@@ -15,11 +15,11 @@ use std::time::Duration;
 
 use aryavarth_base::clock;
 use aryavarth_base::containment::contain_panic;
-use aryavarth_indexer::{Definition, RunningSearch, SearchCall, command_error};
+use aryavarth_indexer::{IndexDefinition, RunningSearch, SearchCall, command_error};
 use aryavarth_keyspace::error::{CommandError, CommandResult, NO_MEMORY};
 use aryavarth_keyspace::handles::copies::ITEM_MEMORY_OVERHEAD;
 use aryavarth_query::{
-    Defaults, Host, ParsedSearch, SearchResults, SlotCoverage, TermExpansionLimits,
+    ParsedSearch, SearchDefaults, SearchHost, SearchResults, SlotCoverage, TermExpansionLimits,
 };
 use aryavarth_resp::{
     Args, Command, ErrorKind, ErrorReason, ErrorReply, OwnedRequest, Reply, Value, cmd,
@@ -28,7 +28,7 @@ use aryavarth_topology::Database;
 use aryavarth_types::catalog;
 
 use super::call::prepare_search_call;
-use crate::proxy::replay::{ShardLeaders, WriteAuthority};
+use crate::proxy::replay::{ShardLeaders, WritePermit};
 use crate::run::ServerContext;
 use crate::server::Server;
 
@@ -75,7 +75,7 @@ impl IndexOperation {
 pub(crate) struct SearchRequest {
     pub operation: IndexOperation,
     pub call: SearchCall,
-    pub definition: Arc<Definition>,
+    pub definition: Arc<IndexDefinition>,
     /// The command, the name of the index, and the arguments.
     pub words: OwnedRequest,
 }
@@ -84,17 +84,17 @@ pub(crate) struct SearchRequest {
 pub(crate) fn offload_search(
     cx: &mut ServerContext<'_, '_>,
     operation: IndexOperation,
-    (definition, args): (Arc<Definition>, Args<'_>),
+    (definition, args): (Arc<IndexDefinition>, Args<'_>),
     reply: &mut Reply<'_>,
     answer: impl FnOnce(&SearchRequest, &Arc<Server>, &mut Reply<'_>) -> CommandResult + Send + 'static,
 ) -> CommandResult {
     // Charge for the copy of the request that waits for a thread, and for the lists built from its
     // arguments.
     let bytes = args.total_bytes() + args.len() * ITEM_MEMORY_OVERHEAD;
-    if !cx.server().data.start_memory_charge(cx.session.request_origin()).try_charge(bytes) {
+    if !cx.server().data.new_memory_charge(cx.session.request_origin()).try_charge(bytes) {
         return Err(NO_MEMORY);
     }
-    let memory = cx.server().data.client_memory().hold(bytes);
+    let memory = cx.server().data.client_memory().charge_owned(bytes);
     let search = SearchRequest {
         operation,
         call: prepare_search_call(cx, &definition)?,
@@ -107,10 +107,10 @@ pub(crate) fn offload_search(
     })
 }
 
-pub(crate) fn defaults(server: &Server) -> Defaults {
+pub(crate) fn search_defaults(server: &Server) -> SearchDefaults {
     let config = server.config.snapshot();
     let most = |results: i64| usize::try_from(results).unwrap_or(usize::MAX);
-    Defaults {
+    SearchDefaults {
         dialect: config.search_default_dialect,
         timeout: config.search_timeout.0.unsigned_abs(),
         expansion: TermExpansionLimits {
@@ -125,7 +125,7 @@ pub(crate) fn defaults(server: &Server) -> Defaults {
 
 impl SearchRequest {
     pub fn begin<'q>(&'q self, server: &'q Server) -> Result<RunningSearch<'q>, CommandError> {
-        self.call.begin(&server.data, defaults(server).timeout)
+        self.call.begin(&server.data, search_defaults(server).timeout)
     }
 
     /// Parses and begins a search or aggregation. The parsed query counts toward the call's memory.
@@ -133,7 +133,7 @@ impl SearchRequest {
         &'q self,
         words: Args<'_>,
         server: &'q Server,
-        defaults: Defaults,
+        defaults: SearchDefaults,
     ) -> Result<(ParsedSearch, RunningSearch<'q>), CommandError> {
         let parse = if self.operation == IndexOperation::Aggregate {
             ParsedSearch::parse_aggregate
@@ -144,14 +144,20 @@ impl SearchRequest {
         // apply until then.
         let has_own = words.iter().any(|word| word.eq_ignore_ascii_case(b"TIMEOUT"));
         let running = self.call.begin(&server.data, if has_own { 0 } else { defaults.timeout })?;
-        let parse =
-            || parse(&self.definition.schema, words.starting_at(2), defaults, &running.host());
+        let parse = || {
+            parse(
+                &self.definition.schema,
+                words.starting_at(2),
+                defaults,
+                &running.post_processing_host(),
+            )
+        };
         let request = contain_panic("query", parse)?.map_err(command_error)?;
         let running = running.with_timeout(request.timeout);
         Ok((request, running))
     }
 
-    pub fn find(
+    pub fn find_matches(
         &self,
         server: &Arc<Server>,
         (words, request): (Args<'_>, &ParsedSearch),
@@ -160,37 +166,38 @@ impl SearchRequest {
         let options =
             request.forwarded_options().map(|(name, number)| [name.to_owned(), number.to_string()]);
         let options = options.as_flattened().iter().map(String::as_bytes);
-        let host = &running.host();
+        let host = &running.post_processing_host();
         if server.data.is_sharded()
             && let words = OwnedRequest::from_arguments(words.iter().chain(options))
             && let Some(replies) = query_all_shards(server, self, words.args(), host)?
         {
             return contain_panic("merge of results", || {
                 let parts = replies.into_iter().map(SearchResults::decode).collect::<Option<_>>();
-                request.merge(parts.ok_or(MALFORMED)?, host).map_err(command_error)
+                request.merge_results(parts.ok_or(MALFORMED)?, host).map_err(command_error)
             })?;
         }
         let indexer = &server.search;
-        running.read(indexer, &self.definition, |index, host| {
+        running.with_index(indexer, &self.definition, |index, host| {
             index.search(request, SlotCoverage::Whole, host)
         })
     }
 
     /// Returns the tag values for `FT.TAGVALS`, or the index's keys for any other command.
-    pub fn tags_or_keys(
+    pub fn list_tags_or_keys(
         &self,
         server: &Arc<Server>,
         running: &RunningSearch<'_>,
     ) -> Result<Vec<Vec<u8>>, CommandError> {
         let words = self.words.args();
-        let Some(replies) = query_all_shards(server, self, words, &running.host())? else {
-            return self.local_tags_or_keys(server, running, words, SlotCoverage::Whole);
+        let Some(replies) = query_all_shards(server, self, words, &running.post_processing_host())?
+        else {
+            return self.list_local_tags_or_keys(server, running, words, SlotCoverage::Whole);
         };
         let names = replies.iter().flat_map(Value::elements).filter_map(Value::bytes);
         Ok(names.collect::<BTreeSet<_>>().into_iter().map(Vec::from).collect())
     }
 
-    pub fn local_tags_or_keys(
+    pub fn list_local_tags_or_keys(
         &self,
         server: &Server,
         running: &RunningSearch<'_>,
@@ -199,16 +206,18 @@ impl SearchRequest {
     ) -> Result<Vec<Vec<u8>>, CommandError> {
         let Some(field) = words.get(2).filter(|_| self.operation == IndexOperation::TagValues)
         else {
-            return running.keys(&server.search, &self.definition, part);
+            return running.document_keys(&server.search, &self.definition, part);
         };
-        running.read(&server.search, &self.definition, |index, host| index.tags(field, part, host))
+        running.with_index(&server.search, &self.definition, |index, host| {
+            index.distinct_tags(field, part, host)
+        })
     }
 }
 
 /// Permits requests to other shard leaders for as long as the search is still running.
-pub(crate) struct SearchAuthority<'h>(pub &'h dyn Host);
+pub(crate) struct SearchPermit<'h>(pub &'h dyn SearchHost);
 
-impl WriteAuthority for SearchAuthority<'_> {
+impl WritePermit for SearchPermit<'_> {
     fn check(&self) -> Result<(), String> {
         self.0.check().map_err(|error| error.to_string())
     }
@@ -227,15 +236,15 @@ pub(crate) fn query_all_shards(
     server: &Arc<Server>,
     search: &SearchRequest,
     words: Args<'_>,
-    host: &dyn Host,
+    host: &dyn SearchHost,
 ) -> Result<Option<Vec<Value>>, CommandError> {
-    let Some(leaders) = ShardLeaders::for_server(server, SearchAuthority(host)) else {
+    let Some(leaders) = ShardLeaders::for_server(server, SearchPermit(host)) else {
         return Ok(None);
     };
     let entry = catalog::encode(&[catalog::CatalogEntry::Index(search.definition.to_entry())]);
     let start = cmd("FT._PART").arg(entry).number_arg(words.len() as u64);
     let command = words.iter().skip(1).fold(start.arg(search.operation.encode()), Command::arg);
-    let deadline = clock::monotonic() + LEADER_TIMEOUT;
+    let deadline = clock::monotonic_now() + LEADER_TIMEOUT;
     loop {
         let replies = leaders.query_each_leader_once(&command, Database::FIRST);
         host.check().map_err(command_error)?;
@@ -243,7 +252,7 @@ pub(crate) fn query_all_shards(
         let failure = replies.iter().find(|reply| matches!(reply, Value::Error(_)));
         let Some(Value::Error(error)) = failure else { return Ok(Some(replies)) };
         let is_passing = matches!(error.kind(), ErrorKind::TryAgain | ErrorKind::ClusterDown);
-        if !is_passing || clock::monotonic() > deadline {
+        if !is_passing || clock::monotonic_now() > deadline {
             return Err(error_of_shard(error));
         }
         std::thread::sleep(RETRY_DELAY);

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use aryavarth_indexer::Status;
+use aryavarth_indexer::SearchIndexStatus;
 use aryavarth_node::SearchState;
 use aryavarth_settings::Switch;
 
@@ -16,7 +16,7 @@ const MAX_PENDING: usize = 20_000;
 const MAX_LAG: Duration = Duration::from_secs(10);
 
 /// Returns the name and status of each index.
-pub(crate) fn index_statuses(server: &Server) -> Vec<(Vec<u8>, Status)> {
+pub(crate) fn index_statuses(server: &Server) -> Vec<(Vec<u8>, SearchIndexStatus)> {
     let catalog = server.last_known_catalog();
     let status = |definition| server.search.find(definition).map(|index| index.status());
     catalog.indexes.values().map(|it| (it.name.clone(), status(it).unwrap_or_default())).collect()
@@ -24,9 +24,9 @@ pub(crate) fn index_statuses(server: &Server) -> Vec<(Vec<u8>, Status)> {
 
 /// Returns whether searches would succeed, wait or fail if this node were the leader.
 pub(crate) fn node_search_state(server: &Server) -> SearchState {
-    let is_loading = matches!(server.loaded_catalog(), Ok(None));
+    let is_loading = matches!(server.catalog_if_loaded(), Ok(None));
     let indexes = index_statuses(server);
-    let is_behind = |status: &Status| {
+    let is_behind = |status: &SearchIndexStatus| {
         status.is_building() || status.pending > MAX_PENDING || status.lag > MAX_LAG
     };
     let is_off = server.config.snapshot().search_indexing == Switch::No;
@@ -40,7 +40,7 @@ pub(crate) fn node_search_state(server: &Server) -> SearchState {
 }
 
 /// Returns whether this node is still building the index with this name or alias.
-pub(crate) fn is_building(server: &Server, name: &[u8]) -> bool {
+pub(crate) fn is_index_building(server: &Server, name: &[u8]) -> bool {
     let index = server.last_known_catalog().find_index(name).and_then(|it| server.search.find(it));
     index.is_some_and(|index| index.status().is_building())
 }
@@ -50,16 +50,17 @@ pub(crate) fn is_building(server: &Server, name: &[u8]) -> bool {
 /// Once the server has become ready, new indexes are ignored, because `FT.CREATE` would otherwise
 /// make all nodes unready at the same time. An index is also ignored if waiting for it would not
 /// help.
-pub(crate) fn startup_readiness_problem(server: &Server) -> Option<String> {
-    if server.search.has_started() || server.config.snapshot().search_indexing == Switch::No {
+pub(crate) fn startup_not_ready_reason(server: &Server) -> Option<String> {
+    if server.search.is_startup_complete() || server.config.snapshot().search_indexing == Switch::No
+    {
         return None;
     }
-    if matches!(server.loaded_catalog(), Ok(None)) {
+    if matches!(server.catalog_if_loaded(), Ok(None)) {
         return Some("definitions loading".to_owned());
     }
     let building = index_statuses(server).into_iter().find(|(_, status)| status.is_building());
     if building.is_none() {
-        server.search.mark_started();
+        server.search.mark_startup_complete();
     }
     building.map(|(name, it)| {
         format!("search index {} building: {} %", name.escape_ascii(), it.percent)

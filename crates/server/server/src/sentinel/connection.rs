@@ -13,7 +13,7 @@ use aryavarth_connections::net::socket::Socket;
 use aryavarth_resp::{DecodeOutcome, Decoder, Limits, LoginStatus, Protocol, Reply};
 
 use super::events::Event;
-use super::session::{AfterRequest, Environment, Session};
+use super::session::{NextAction, SentinelContext, Session};
 
 /// Maximum length of a request, in bytes.
 const MAX_REQUEST: usize = 16 << 10;
@@ -72,11 +72,11 @@ impl Connection {
     }
 
     /// Runs the requests that have arrived, sends replies, and reads once.
-    pub fn process_requests(&mut self, env: &Environment<'_>) -> NextPoll {
+    pub fn process_requests(&mut self, env: &SentinelContext<'_>) -> NextPoll {
         self.try_turn(env).unwrap_or(NextPoll::Never)
     }
 
-    fn try_turn(&mut self, env: &Environment<'_>) -> io::Result<NextPoll> {
+    fn try_turn(&mut self, env: &SentinelContext<'_>) -> io::Result<NextPoll> {
         let wants_input = self.run_requests(env);
         // Keep reading during a TLS handshake, which cannot progress otherwise, even if the client
         // is being rejected.
@@ -105,7 +105,7 @@ impl Connection {
     }
 
     /// Runs the buffered requests, and returns whether all complete ones have been run.
-    fn run_requests(&mut self, env: &Environment<'_>) -> bool {
+    fn run_requests(&mut self, env: &SentinelContext<'_>) -> bool {
         let mut start = 0;
         let wants_input = loop {
             if self.is_closing || self.output.len() >= BACKPRESSURE || env.now < self.delayed_until
@@ -116,11 +116,11 @@ impl Connection {
             match self.decoder.decode(bytes, &LIMITS) {
                 Ok(DecodeOutcome::Request(length)) => {
                     match self.session.run(self.decoder.args(bytes), env, &mut self.output) {
-                        AfterRequest::Continue => {
+                        NextAction::Continue => {
                             (start, self.last_request) = (start + length, env.now)
                         }
-                        AfterRequest::Close => self.is_closing = true,
-                        AfterRequest::RepeatAt(time) => self.delayed_until = time,
+                        NextAction::Close => self.is_closing = true,
+                        NextAction::RepeatAt(time) => self.delayed_until = time,
                     }
                 }
                 Ok(DecodeOutcome::Incomplete) if bytes.len() <= MAX_REQUEST => break true,

@@ -18,12 +18,12 @@ use aryavarth_settings::Config;
 use mio::{Events, Poll, Token, Waker};
 
 use super::connection::{Connection, NextPoll};
-use super::events::Announcer;
-use super::eviction::victim;
-use super::failover::Failovers;
+use super::events::EventPublisher;
+use super::eviction::choose_connection_to_evict;
+use super::failover::FailoverHandler;
 use super::overview::ClusterOverview;
 use super::queries::SentinelQueryHandler;
-use super::session::{Environment, Session};
+use super::session::{SentinelContext, Session};
 use crate::server::Server;
 
 /// How often the cluster state is polled, which bounds the delay of an event.
@@ -49,7 +49,7 @@ pub struct EventLoop {
     last_token: Token,
     /// The tokens that must be served even without a new event, and when each becomes due.
     due: BTreeMap<Token, Duration>,
-    announcer: Announcer,
+    announcer: EventPublisher,
 }
 
 impl EventLoop {
@@ -70,7 +70,7 @@ impl EventLoop {
             connections: BTreeMap::new(),
             last_token: LISTENERS,
             due: BTreeMap::new(),
-            announcer: Announcer::default(),
+            announcer: EventPublisher::default(),
         };
         Ok((event_loop, stop))
     }
@@ -82,7 +82,7 @@ impl EventLoop {
             self.server.instance.run_id,
             self.server.config.snapshot().sentinel_port
         );
-        let failovers = Failovers::new(Arc::clone(&self.server));
+        let failovers = FailoverHandler::new(Arc::clone(&self.server));
         let mut events = Events::with_capacity(256);
         let mut password = self.server.config.snapshot().sentinel_password.clone();
         while !self.due.contains_key(&STOP) {
@@ -110,11 +110,11 @@ impl EventLoop {
             if !changes.is_empty() {
                 self.connections.retain(|_, connection| connection.publish(&changes));
             }
-            let now = clock::monotonic();
+            let now = clock::monotonic_now();
             if self.due.get(&LISTENERS).is_some_and(|time| *time <= now) {
                 self.accept(&config, now);
             }
-            let env = Environment {
+            let env = SentinelContext {
                 queries: SentinelQueryHandler { overview: &overview, names: &config.sentinel_name },
                 password: config.sentinel_password.reveal(),
                 failed_logins: &self.server.acl.failed_logins,
@@ -143,7 +143,7 @@ impl EventLoop {
 
     /// Returns how long the loop may block waiting for an event.
     fn timeout(&self) -> Option<Duration> {
-        let due = self.due.values().min().map(|time| time.saturating_sub(clock::monotonic()));
+        let due = self.due.values().min().map(|time| time.saturating_sub(clock::monotonic_now()));
         let watch = (!self.connections.is_empty()).then_some(WATCH_INTERVAL);
         due.into_iter().chain(watch).min()
     }
@@ -172,11 +172,11 @@ impl EventLoop {
                 }
                 let session = Session::new(token.0 as u64, origin.address());
                 let mut connection = Connection::new(socket, session, now);
-                if !origin.is_local() && self.server.is_protected() {
+                if !origin.is_local() && self.server.is_in_protected_mode() {
                     connection.close_with_error(PROTECTED);
                 }
                 if self.connections.len() >= config.sentinel_maxclients as usize
-                    && let Some(victim) = victim(&self.connections)
+                    && let Some(victim) = choose_connection_to_evict(&self.connections)
                 {
                     self.connections.remove(&victim);
                 }

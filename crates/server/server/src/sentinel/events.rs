@@ -55,14 +55,14 @@ pub struct Event {
 
 /// Tracks the cluster state that subscribers were last told about, in order to publish changes.
 #[derive(Debug, Default)]
-pub struct Announcer {
+pub struct EventPublisher {
     overview: ClusterOverview,
     /// The last master that was up. A new leader may be known briefly before it starts responding.
     master: Option<Address>,
     is_master_down: bool,
 }
 
-impl Announcer {
+impl EventPublisher {
     /// Updates the announced state to `now`, and returns the events that describe the change.
     pub fn update_and_collect_events(
         &mut self,

@@ -12,7 +12,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, HashMap};
 
-use aryavarth_topology::network_of;
+use aryavarth_topology::network_prefix;
 use mio::Token;
 
 use super::connection::Connection;
@@ -21,9 +21,9 @@ use super::connection::Connection;
 const RESERVED_ONE_IN: usize = 16;
 
 /// Returns the connection to evict, or `None` if there are no connections.
-pub fn victim(connections: &BTreeMap<Token, Connection>) -> Option<Token> {
+pub fn choose_connection_to_evict(connections: &BTreeMap<Token, Connection>) -> Option<Token> {
     let subscribes = |it: &Connection| !it.session.subscriptions.is_empty();
-    let network = |it: &Connection| network_of(it.session.address);
+    let network = |it: &Connection| network_prefix(it.session.address);
     let others = connections.values().filter(|it| !subscribes(it)).count();
     let keeps_subscribers = others >= connections.len().div_ceil(RESERVED_ONE_IN);
     let mut counts = HashMap::<_, usize>::new();

@@ -25,20 +25,20 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 /// Receives the result of a leadership transfer once it finishes.
 pub type PendingFailover = OnceLock<Result<(), String>>;
 
-pub struct Failovers {
+pub struct FailoverHandler {
     server: Arc<Server>,
     newest: RefCell<Weak<PendingFailover>>,
 }
 
-impl Failovers {
-    pub fn new(server: Arc<Server>) -> Failovers {
-        Failovers { server, newest: RefCell::default() }
+impl FailoverHandler {
+    pub fn new(server: Arc<Server>) -> FailoverHandler {
+        FailoverHandler { server, newest: RefCell::default() }
     }
 
     /// Returns whether an unauthenticated client of the data port could transfer leadership.
     pub fn allows_unauthenticated(&self) -> bool {
         let login = self.server.acl.default_login();
-        login.needs_no_authentication() && may_transfer(&login)
+        login.is_auth_optional() && may_transfer(&login)
     }
 
     /// Authenticates a user of the data port, and returns the login if that user may transfer
@@ -93,7 +93,10 @@ async fn hand_over(node: &ClusterNode, member: &Member, from: NodeId) -> Result<
 }
 
 fn may_transfer(login: &Login) -> bool {
-    const TRANSFER: CommandId = registry::id_of("cluster|transfer");
+    const TRANSFER: CommandId = registry::command_id("cluster|transfer");
     let command = registry::get(TRANSFER);
-    login.cached_user().permits(command, &["cluster", "transfer"][..], Database::FIRST).is_ok()
+    login
+        .cached_user()
+        .check_permissions(command, &["cluster", "transfer"][..], Database::FIRST)
+        .is_ok()
 }

@@ -5,19 +5,19 @@ use std::net::Ipv4Addr;
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
 
-use aryavarth_acl::FailedLogins;
+use aryavarth_acl::FailedLoginTracker;
 use aryavarth_connections::net::socket::Socket;
 use aryavarth_settings::MasterName;
 use aryavarth_topology::{ClusterId, NodeId, NodeName};
 
 use super::connection::{Connection, NextPoll};
-use super::events::Announcer;
+use super::events::EventPublisher;
 use super::overview::{ClusterOverview, Health, Instance};
 use super::queries::SentinelQueryHandler;
-use super::session::{Environment, Session};
+use super::session::{SentinelContext, Session};
 
 /// Sends `bytes` in chunks, simulating a failover after each one. Returns all replies and events.
-pub(crate) fn converse(bytes: &[u8], password: Option<&str>) -> Vec<u8> {
+pub(crate) fn fuzz_connection(bytes: &[u8], password: Option<&str>) -> Vec<u8> {
     let (mut client, socket) = UnixStream::pair().expect("the system has sockets");
     client.set_nonblocking(true).and(socket.set_nonblocking(true)).expect("they are open");
     let socket = Socket::Unix(mio::net::UnixStream::from_std(socket));
@@ -25,15 +25,15 @@ pub(crate) fn converse(bytes: &[u8], password: Option<&str>) -> Vec<u8> {
     let mut output = Vec::new();
     let mut connection = Connection::new(socket, Session::new(1, Ipv4Addr::LOCALHOST.into()), now);
     let names = &MasterName::default_names();
-    let failed_logins = &FailedLogins::default();
-    let mut announcer = Announcer::default();
+    let failed_logins = &FailedLoginTracker::default();
+    let mut announcer = EventPublisher::default();
     for (piece, leader) in bytes.chunks(97).zip((1..=3).cycle()) {
         client.write_all(piece).expect("the earlier pieces were read");
         let overview = &overview(leader);
         connection.publish(&announcer.update_and_collect_events(overview, names));
         loop {
             let queries = SentinelQueryHandler { overview, names };
-            let env = Environment {
+            let env = SentinelContext {
                 queries,
                 password,
                 failed_logins,

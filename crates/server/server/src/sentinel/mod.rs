@@ -61,7 +61,7 @@ impl Sentinel {
         if config.sentinel_port == 0 {
             return Ok(None);
         }
-        let tls = server.tls.shared().filter(|_| announces_tls(&config));
+        let tls = server.tls.shared_config().filter(|_| announces_tls(&config));
         let encryption = tls.map_or(Encryption::None, Encryption::Tls);
         let listeners = Listener::bind_all(&config, config.sentinel_port, &encryption)?;
         let (event_loop, stop) = EventLoop::new(Arc::clone(server), listeners)

@@ -5,7 +5,7 @@
 //!   sending heartbeats while a quorum is reachable. Otherwise the last known leader is listed as
 //!   down.
 
-use aryavarth_node::{ClusterHandle, ClusterView, SentinelAddresses, ServingAuthority};
+use aryavarth_node::{ClusterHandle, ClusterView, SentinelAddresses, ServingStatus};
 use aryavarth_topology::{
     Address, META_GROUP, Node, NodeId, NodeName, NodeState, Reachability, ShardId,
 };
@@ -48,9 +48,13 @@ impl ClusterOverview {
         let shard = view.topology.as_ref().and_then(|topology| topology.shards().shards().next());
         let Some(shard) = shard else { return ClusterOverview::default() };
         let local = cluster.shards.get(shard);
-        let term = local.group().map_or(0, |group| group.leadership().borrow().term.0);
-        let overview =
-            ClusterOverview::from_view(&view, &cluster.views.sentinels, shard, local.authority());
+        let term = local.group().map_or(0, |group| group.watch_leadership().borrow().term.0);
+        let overview = ClusterOverview::from_view(
+            &view,
+            &cluster.views.sentinels,
+            shard,
+            local.serving_status(),
+        );
         ClusterOverview { term, ..overview.unwrap_or_default() }
     }
 
@@ -58,12 +62,12 @@ impl ClusterOverview {
         view: &ClusterView,
         sentinels: &SentinelAddresses,
         shard: ShardId,
-        authority: ServingAuthority,
+        authority: ServingStatus,
     ) -> Option<ClusterOverview> {
         let topology = view.topology.as_deref()?;
         let myself = view.myself?;
         let instance = |node: &Node, address: Address| Instance {
-            id: NodeName::from_ids(topology.cluster(), node.id),
+            id: NodeName::from_ids(topology.cluster_id(), node.id),
             address,
             health: if is_reachable(view, node.id) { Health::Up } else { Health::Down },
         };
@@ -82,7 +86,7 @@ impl ClusterOverview {
         let others = members().filter(|node| node.id != myself);
         let voters = &topology.replicas(shard)?.voters;
         Some(ClusterOverview {
-            myself: Some(NodeName::from_ids(topology.cluster(), myself)),
+            myself: Some(NodeName::from_ids(topology.cluster_id(), myself)),
             master,
             replicas: replicas.map(|node| instance(node, node.client.clone())).collect(),
             sentinels: others
@@ -107,27 +111,23 @@ impl ClusterOverview {
 }
 
 /// Returns the leader, unless this node has reason to doubt that it still leads.
-fn current_leader(
-    view: &ClusterView,
-    shard: ShardId,
-    authority: ServingAuthority,
-) -> Option<NodeId> {
+fn current_leader(view: &ClusterView, shard: ShardId, authority: ServingStatus) -> Option<NodeId> {
     let myself = view.myself?;
     // This is the leader of the latest term that this node has heard of, possibly through other
     // nodes.
     let newest = view.leaders.get(&shard).copied();
     let is_out = view.outages.contains_key(&shard);
     let leader = match authority {
-        ServingAuthority::Leads(_) => return Some(myself),
-        ServingAuthority::Unsure => return None,
-        ServingAuthority::Elsewhere(leader) => {
+        ServingStatus::Leads(_) => return Some(myself),
+        ServingStatus::Unsure => return None,
+        ServingStatus::Elsewhere(leader) => {
             // How a node detects that it is cut off depends on its role. Voters of the meta group
             // use the heartbeats that they receive. Other nodes receive none, so they use the
             // cluster's health summary, which is slower to report a new leader.
             let meta = view.topology.as_deref()?.replicas(META_GROUP)?;
             newest.filter(|newest| *newest == leader && (meta.voters.contains(&myself) || !is_out))
         }
-        ServingAuthority::Absent => newest.filter(|newest| *newest != myself && !is_out),
+        ServingStatus::Absent => newest.filter(|newest| *newest != myself && !is_out),
     };
     leader.filter(|leader| is_reachable(view, *leader) && view.has_reachable_quorum(shard))
 }

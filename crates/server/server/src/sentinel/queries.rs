@@ -8,7 +8,7 @@ use aryavarth_resp::{Args, Reply};
 use aryavarth_settings::MasterName;
 
 use super::overview::{ClusterOverview, Health, Instance};
-use super::session::{SentinelResult, printable, wrong_arity};
+use super::session::{SentinelResult, format_argument, wrong_arity_error};
 use crate::version::{REDIS_VERSION, VERSION};
 
 const HELP: &[(&str, &str)] = &[
@@ -34,14 +34,14 @@ pub struct SentinelQueryHandler<'a> {
 impl<'a> SentinelQueryHandler<'a> {
     /// `SENTINEL subcommand [name]`
     pub fn sentinel(self, args: Args<'_>, reply: &mut Reply<'_>) -> SentinelResult {
-        let subcommand = args.get(1).ok_or_else(|| wrong_arity("sentinel"))?;
-        let subcommand = printable(subcommand).to_ascii_lowercase();
+        let subcommand = args.get(1).ok_or_else(|| wrong_arity_error("sentinel"))?;
+        let subcommand = format_argument(subcommand).to_ascii_lowercase();
         let overview = self.overview;
         match (subcommand.as_str(), args.len()) {
             ("get-master-addr-by-name", 3) => {
                 match self.resolve_master_name(&args[2]).ok().and(overview.leader()) {
                     Some(leader) => {
-                        reply.array(2);
+                        reply.array_header(2);
                         reply.bulk(leader.host().as_bytes());
                         reply.bulk(leader.port().to_string().as_bytes());
                     }
@@ -73,7 +73,7 @@ impl<'a> SentinelQueryHandler<'a> {
                         "NOQUORUM {usable} Too few nodes answer to elect a leader"
                     ));
                 }
-                reply.simple(&format!(
+                reply.simple_string(&format!(
                     "OK {usable} Quorum and failover authorization can be reached"
                 ));
             }
@@ -82,7 +82,7 @@ impl<'a> SentinelQueryHandler<'a> {
                 reply.bulk(id.to_string().as_bytes());
             }
             ("help", 2) => {
-                help::write(reply, "SENTINEL", HELP);
+                help::write_help(reply, "SENTINEL", HELP);
             }
             (
                 "get-master-addr-by-name"
@@ -96,7 +96,7 @@ impl<'a> SentinelQueryHandler<'a> {
                 | "myid"
                 | "help",
                 _,
-            ) => return Err(wrong_arity(&format!("sentinel|{subcommand}"))),
+            ) => return Err(wrong_arity_error(&format!("sentinel|{subcommand}"))),
             ("monitor" | "remove" | "reset" | "set", _) => {
                 return Err(
                     "ERR The Sentinel port changes no settings: use `aryavarth cluster`".to_owned()
@@ -109,9 +109,9 @@ impl<'a> SentinelQueryHandler<'a> {
 
     /// `ROLE`
     pub fn role(self, reply: &mut Reply<'_>) {
-        reply.array(2);
+        reply.array_header(2);
         reply.bulk(b"sentinel");
-        reply.array(self.names.len());
+        reply.array_header(self.names.len());
         self.names.iter().for_each(|name| reply.bulk(name.as_str().as_bytes()));
     }
 
@@ -211,7 +211,7 @@ fn fields(name: String, kind: &str, instance: &Instance) -> Fields {
 }
 
 fn map(fields: &Fields, reply: &mut Reply<'_>) {
-    reply.map(fields.len());
+    reply.map_header(fields.len());
     for (name, value) in fields {
         reply.bulk(name.as_bytes());
         reply.bulk(value.as_bytes());
@@ -220,6 +220,6 @@ fn map(fields: &Fields, reply: &mut Reply<'_>) {
 
 fn maps(all: impl Iterator<Item = Fields>, reply: &mut Reply<'_>) {
     let all: Vec<Fields> = all.collect();
-    reply.array(all.len());
+    reply.array_header(all.len());
     all.iter().for_each(|fields| map(fields, reply));
 }

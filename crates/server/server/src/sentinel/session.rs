@@ -8,13 +8,13 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_acl::{DelayedError, FailedLogins, LoginAttempt, PasswordDigest};
+use aryavarth_acl::{FailedLoginTracker, LoginAttempt, LoginErrorDelay, PasswordDigest};
 use aryavarth_connections::clients::ClientId;
 use aryavarth_connections::stats::event_log::AuditedCommand;
 use aryavarth_resp::{Args, Protocol, Reply};
 
 use super::events::Event;
-use super::failover::{Failovers, PendingFailover};
+use super::failover::{FailoverHandler, PendingFailover};
 use super::queries::SentinelQueryHandler;
 use super::subscriptions::{SubscriptionKind, Subscriptions};
 use crate::version::REDIS_VERSION;
@@ -34,12 +34,12 @@ const NO_OPERATOR: &str = "NOPERM SENTINEL FAILOVER needs AUTH as a user of the 
 pub type SentinelResult = Result<(), String>;
 
 /// The state shared by all commands in one iteration of the event loop.
-pub struct Environment<'a> {
+pub struct SentinelContext<'a> {
     pub queries: SentinelQueryHandler<'a>,
     pub password: Option<&'a str>,
-    pub failed_logins: &'a FailedLogins,
+    pub failed_logins: &'a FailedLoginTracker,
     /// The handler for failover requests, or `None` in tests that have no server.
-    pub failovers: Option<&'a Failovers>,
+    pub failovers: Option<&'a FailoverHandler>,
     /// The lines of `INFO server` about the process.
     pub process: &'a str,
     pub clients: usize,
@@ -49,7 +49,7 @@ pub struct Environment<'a> {
 
 /// What the connection does after a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum AfterRequest {
+pub enum NextAction {
     Continue,
     Close,
     /// Run the request again at this time, because it is a pending failover or a throttled login.
@@ -65,7 +65,7 @@ pub struct Session {
     /// Whether the client has authenticated with `sentinel-password` or with an operator's
     /// credentials.
     pub has_logged_in: bool,
-    login_error: DelayedError,
+    login_error: LoginErrorDelay,
     /// The user name and password digest from the last login.
     credentials: Option<(Box<[u8]>, PasswordDigest)>,
     failover: Option<Arc<PendingFailover>>,
@@ -82,7 +82,7 @@ impl Session {
             protocol: Protocol::default(),
             name: None,
             has_logged_in: false,
-            login_error: DelayedError::default(),
+            login_error: LoginErrorDelay::default(),
             credentials: None,
             failover: None,
             repeat_at: None,
@@ -94,23 +94,23 @@ impl Session {
     pub fn run(
         &mut self,
         args: Args<'_>,
-        env: &Environment<'_>,
+        env: &SentinelContext<'_>,
         output: &mut Vec<u8>,
-    ) -> AfterRequest {
-        let Some(command) = args.get(0) else { return AfterRequest::Continue };
-        let command = printable(command).to_ascii_lowercase();
+    ) -> NextAction {
+        let Some(command) = args.get(0) else { return NextAction::Continue };
+        let command = format_argument(command).to_ascii_lowercase();
         let mut reply = Reply::new(output, self.protocol);
         if command == "quit" {
             reply.ok();
-            return AfterRequest::Close;
+            return NextAction::Close;
         }
         if let Err(error) = self.answer(&command, args, env, &mut reply) {
             if let Some(time) = self.repeat_at.take() {
-                return AfterRequest::RepeatAt(time);
+                return NextAction::RepeatAt(time);
             }
             reply.error(&error);
         }
-        AfterRequest::Continue
+        NextAction::Continue
     }
 
     /// Appends the events to which the client has subscribed.
@@ -123,7 +123,7 @@ impl Session {
         &mut self,
         command: &str,
         args: Args<'_>,
-        env: &Environment<'_>,
+        env: &SentinelContext<'_>,
         reply: &mut Reply<'_>,
     ) -> SentinelResult {
         if self.must_log_in(env) && !matches!(command, "auth" | "hello") {
@@ -146,13 +146,13 @@ impl Session {
                 self.subscriptions.unsubscribe(SubscriptionKind::Pattern, rest, reply)
             }
             ("ping", 0 | 1) if only_listens => {
-                reply.array(2);
+                reply.array_header(2);
                 reply.bulk(b"pong");
                 reply.bulk(rest.get(0).unwrap_or_default());
             }
-            ("ping", 0) => reply.simple("PONG"),
+            ("ping", 0) => reply.simple_string("PONG"),
             ("ping", 1) => reply.bulk(&rest[0]),
-            ("subscribe" | "psubscribe" | "ping", _) => return Err(wrong_arity(command)),
+            ("subscribe" | "psubscribe" | "ping", _) => return Err(wrong_arity_error(command)),
             _ if only_listens => {
                 return Err(format!(
                     "ERR Can't execute '{command}': only (P)SUBSCRIBE / (P)UNSUBSCRIBE / PING / \
@@ -178,7 +178,7 @@ impl Session {
                 reply.ok();
             }
             ("client", 1..) => self.client(rest, reply)?,
-            ("role" | "auth" | "client", _) => return Err(wrong_arity(command)),
+            ("role" | "auth" | "client", _) => return Err(wrong_arity_error(command)),
             _ => {
                 return Err(format!(
                     "ERR unknown command '{command}': this is the Sentinel port, which has no data"
@@ -188,18 +188,23 @@ impl Session {
         Ok(())
     }
 
-    fn must_log_in(&self, env: &Environment<'_>) -> bool {
+    fn must_log_in(&self, env: &SentinelContext<'_>) -> bool {
         env.password.is_some() && !self.has_logged_in
     }
 
-    fn log_in(&mut self, user: &[u8], password: &[u8], env: &Environment<'_>) -> SentinelResult {
+    fn log_in(
+        &mut self,
+        user: &[u8],
+        password: &[u8],
+        env: &SentinelContext<'_>,
+    ) -> SentinelResult {
         let digest = PasswordDigest::from_password(password);
         if let Some(wanted) = env.password {
             let is_wanted =
                 bool::from(digest.matches(&PasswordDigest::from_password(wanted.as_bytes())));
             let operator = env.failovers.and_then(|it| it.authenticate_operator(user, &digest));
             let is_right = (is_wanted && user == b"default")
-                || operator.is_some_and(|it| !it.needs_no_authentication());
+                || operator.is_some_and(|it| !it.is_auth_optional());
             let attempt = LoginAttempt { address: self.address, user, password };
             self.repeat_at =
                 env.failed_logins.throttle(&attempt, env.now, &mut self.login_error, || is_right);
@@ -214,7 +219,7 @@ impl Session {
 
     /// Handles `SENTINEL FAILOVER name`. The request is rerun until the leadership transfer has
     /// finished.
-    fn fail_over(&mut self, name: &str, env: &Environment<'_>) -> SentinelResult {
+    fn fail_over(&mut self, name: &str, env: &SentinelContext<'_>) -> SentinelResult {
         if self.failover.is_none() {
             let failovers = env.failovers.ok_or(NO_OPERATOR)?;
             self.failover = Some(failovers.begin(AuditedCommand {
@@ -231,7 +236,11 @@ impl Session {
     }
 
     /// Returns the client's user name if that user may currently transfer leadership.
-    fn operator(&mut self, failovers: &Failovers, env: &Environment<'_>) -> Option<String> {
+    fn operator(
+        &mut self,
+        failovers: &FailoverHandler,
+        env: &SentinelContext<'_>,
+    ) -> Option<String> {
         if failovers.allows_unauthenticated() {
             return Some("default".to_owned());
         }
@@ -241,14 +250,14 @@ impl Session {
         let attempt = LoginAttempt { address: self.address, user, password: digits.as_bytes() };
         self.repeat_at =
             env.failed_logins.throttle(&attempt, env.now, &mut self.login_error, || is_right);
-        (is_right && self.repeat_at.is_none()).then(|| printable(user))
+        (is_right && self.repeat_at.is_none()).then(|| format_argument(user))
     }
 
     /// `HELLO [version [AUTH user password] [SETNAME name]]`
     fn hello(
         &mut self,
         args: Args<'_>,
-        env: &Environment<'_>,
+        env: &SentinelContext<'_>,
         reply: &mut Reply<'_>,
     ) -> SentinelResult {
         let protocol = match args.get(0) {
@@ -268,7 +277,10 @@ impl Session {
                 name = Some(client_name(&args[at + 1])?);
                 at += 2;
             } else {
-                return Err(format!("ERR Syntax error in HELLO option '{}'", printable(option)));
+                return Err(format!(
+                    "ERR Syntax error in HELLO option '{}'",
+                    format_argument(option)
+                ));
             }
         }
         if let Some((user, password)) = login {
@@ -284,23 +296,23 @@ impl Session {
         }
         self.protocol = protocol;
         reply.set_protocol(protocol);
-        reply.map(6);
+        reply.map_header(6);
         for word in ["server", "redis", "version", REDIS_VERSION, "proto"] {
             reply.bulk(word.as_bytes());
         }
-        reply.integer(protocol.number());
+        reply.integer(protocol.version_number());
         reply.bulk(b"id");
         reply.integer(self.id as i64);
         for word in ["mode", "sentinel", "modules"] {
             reply.bulk(word.as_bytes());
         }
-        reply.array(0);
+        reply.array_header(0);
         Ok(())
     }
 
     /// `CLIENT ID | GETNAME | SETNAME name | SETINFO attribute value`
     fn client(&mut self, args: Args<'_>, reply: &mut Reply<'_>) -> SentinelResult {
-        let subcommand = printable(&args[0]).to_ascii_lowercase();
+        let subcommand = format_argument(&args[0]).to_ascii_lowercase();
         match (subcommand.as_str(), args.len()) {
             ("id", 1) => reply.integer(self.id as i64),
             ("getname", 1) => reply.bulk_or_null(self.name.as_deref()),
@@ -312,7 +324,7 @@ impl Session {
             // them.
             ("setinfo", 3) => reply.ok(),
             ("id" | "getname" | "setname" | "setinfo", _) => {
-                return Err(wrong_arity(&format!("client|{subcommand}")));
+                return Err(wrong_arity_error(&format!("client|{subcommand}")));
             }
             _ => return Err(format!("ERR unknown subcommand '{subcommand}' on the Sentinel port")),
         }
@@ -331,10 +343,10 @@ fn client_name(name: &[u8]) -> Result<Option<Box<[u8]>>, String> {
 }
 
 /// Converts a client's argument to text, truncated for use in messages.
-pub fn printable(word: &[u8]) -> String {
+pub fn format_argument(word: &[u8]) -> String {
     String::from_utf8_lossy(&word[..word.len().min(MAX_TEXT)]).into_owned()
 }
 
-pub fn wrong_arity(command: &str) -> String {
+pub fn wrong_arity_error(command: &str) -> String {
     format!("ERR wrong number of arguments for '{command}' command")
 }

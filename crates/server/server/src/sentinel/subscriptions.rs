@@ -87,11 +87,11 @@ impl Subscriptions {
         for subscription in self.0.iter().filter(|it| it.channels.contains(&event.channel)) {
             match subscription.by {
                 SubscriptionKind::Name => {
-                    reply.push(3);
+                    reply.push_header(3);
                     reply.bulk(b"message");
                 }
                 SubscriptionKind::Pattern => {
-                    reply.push(4);
+                    reply.push_header(4);
                     reply.bulk(b"pmessage");
                     reply.bulk(&subscription.name);
                 }
@@ -106,9 +106,9 @@ impl Subscriptions {
     }
 
     fn confirm(&self, word: &str, name: Option<&[u8]>, reply: &mut Reply<'_>) {
-        reply.push(3);
+        reply.push_header(3);
         reply.bulk(word.as_bytes());
         reply.bulk_or_null(name);
-        reply.count(self.0.len());
+        reply.unsigned_integer(self.0.len());
     }
 }

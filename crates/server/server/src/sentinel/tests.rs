@@ -6,9 +6,9 @@ use std::os::unix::net::UnixStream;
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_acl::FailedLogins;
+use aryavarth_acl::FailedLoginTracker;
 use aryavarth_connections::net::socket::Socket;
-use aryavarth_node::{ClusterView, SentinelAddresses, ServingAuthority};
+use aryavarth_node::{ClusterView, SentinelAddresses, ServingStatus};
 use aryavarth_resp::OwnedRequest;
 use aryavarth_settings::MasterName;
 use aryavarth_topology::{
@@ -17,10 +17,10 @@ use aryavarth_topology::{
 };
 
 use super::connection::{Connection, NextPoll};
-use super::events::{Announcer, Channel, Event};
+use super::events::{Channel, Event, EventPublisher};
 use super::overview::{ClusterOverview, Health, Instance};
 use super::queries::SentinelQueryHandler;
-use super::session::{AfterRequest, Environment, Session};
+use super::session::{NextAction, SentinelContext, Session};
 
 const SHARD: ShardId = ShardId(1);
 
@@ -54,16 +54,16 @@ fn a_leader_in_doubt_is_not_named() {
         assert!(overview.master.is_some(), "the last known leader stays listed");
         overview.leader().map(|address| address.port())
     };
-    let follows = |node| ServingAuthority::Elsewhere(NodeId(node));
+    let follows = |node| ServingStatus::Elsewhere(NodeId(node));
     let silent = || BTreeMap::from([(NodeId(1), Reachability::Unreachable)]);
     let outage = || BTreeMap::from([(SHARD, Outage::NoMajority)]);
     assert_eq!(named(view(2), follows(1)), Some(7001));
-    assert_eq!(named(view(2), ServingAuthority::Absent), Some(7001));
-    assert_eq!(named(view(2), ServingAuthority::Unsure), None, "an election runs");
-    assert_eq!(named(view(1), ServingAuthority::Unsure), None, "its lease has ended");
-    assert_eq!(named(view(1), ServingAuthority::Absent), None, "its own replica has stopped");
+    assert_eq!(named(view(2), ServingStatus::Absent), Some(7001));
+    assert_eq!(named(view(2), ServingStatus::Unsure), None, "an election runs");
+    assert_eq!(named(view(1), ServingStatus::Unsure), None, "its lease has ended");
+    assert_eq!(named(view(1), ServingStatus::Absent), None, "its own replica has stopped");
     assert_eq!(named(view(2), follows(3)), None, "other nodes know a newer leader");
-    for authority in [follows(1), ServingAuthority::Absent] {
+    for authority in [follows(1), ServingStatus::Absent] {
         assert_eq!(named(ClusterView { nodes: silent(), ..view(2) }, authority), None);
         assert_eq!(named(ClusterView { outages: outage(), ..view(2) }, authority), None);
     }
@@ -91,7 +91,7 @@ fn overview(master: u64, down: &[u64]) -> ClusterOverview {
 
 #[test]
 fn events_follow_a_failover() {
-    let mut announcer = Announcer::default();
+    let mut announcer = EventPublisher::default();
     let mut advance = |master, down: &[u64]| -> Vec<String> {
         let events = announcer
             .update_and_collect_events(&overview(master, down), &MasterName::default_names());
@@ -120,18 +120,18 @@ struct Port {
     overview: ClusterOverview,
     names: Vec<MasterName>,
     password: Option<&'static str>,
-    failed_logins: FailedLogins,
+    failed_logins: FailedLoginTracker,
 }
 
 impl Port {
     fn new(overview: ClusterOverview) -> Port {
         let names = MasterName::default_names();
-        let failed_logins = FailedLogins::default();
+        let failed_logins = FailedLoginTracker::default();
         Port { overview, names, password: None, failed_logins }
     }
 
-    fn env(&self) -> Environment<'_> {
-        Environment {
+    fn env(&self) -> SentinelContext<'_> {
+        SentinelContext {
             queries: SentinelQueryHandler { overview: &self.overview, names: &self.names },
             password: self.password,
             failed_logins: &self.failed_logins,
@@ -148,7 +148,7 @@ impl Port {
         let request = OwnedRequest::from_arguments(line.split(' ').map(str::as_bytes));
         let mut output = Vec::new();
         match session.run(request.args(), &self.env(), &mut output) {
-            AfterRequest::RepeatAt(_) => "delayed".to_owned(),
+            NextAction::RepeatAt(_) => "delayed".to_owned(),
             _ => String::from_utf8(output).unwrap().replace("\r\n", " "),
         }
     }

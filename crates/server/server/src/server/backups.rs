@@ -4,7 +4,7 @@
 use std::path::Path;
 
 use aryavarth::{BackupReport, Term};
-use aryavarth_node::{IncompleteCopy, ShardBackup, ShardBackupError};
+use aryavarth_node::{IncompleteCopyError, ShardBackup, ShardBackupError};
 use aryavarth_topology::{ShardId, Slot};
 use aryavarth_types::dump::ALL_SLOTS;
 
@@ -16,10 +16,10 @@ impl Server {
     /// # Errors
     /// Returns the outer error if this node lacks part of the cluster's data, and the inner error
     /// if the copy fails.
-    pub(crate) fn copy_all_data(
+    pub(crate) fn copy_full_dataset(
         &self,
         directory: &Path,
-    ) -> Result<aryavarth::Result<BackupReport>, IncompleteCopy> {
+    ) -> Result<aryavarth::Result<BackupReport>, IncompleteCopyError> {
         match &self.cluster {
             Some(cluster) => cluster.copy_complete_store(|| self.data.copy_store(directory)),
             None => Ok(self.data.copy_store(directory)),
@@ -43,7 +43,10 @@ impl Server {
 
     /// Checks that this node has led `shards` continuously since their backups began, and that none
     /// has been split.
-    pub(crate) fn check_backups(&self, shards: &[ShardBackup]) -> Result<(), ShardBackupError> {
+    pub(crate) fn check_backups_still_valid(
+        &self,
+        shards: &[ShardBackup],
+    ) -> Result<(), ShardBackupError> {
         let Some(cluster) = &self.cluster else { return Ok(()) };
         shards.iter().try_for_each(|shard| cluster.check_backup(shard))
     }

@@ -21,19 +21,19 @@ use aryavarth_settings::{Config, ConfigSources, LiveConfig, Switch};
 use aryavarth_topology::Mode;
 use aryavarth_write_path::metrics::LogMetrics;
 use aryavarth_write_path::{
-    BatchStamper, ChangeRecorder, DurabilityPolicy, SyncQueue, WriteObservers, WriteQueues,
+    BatchMarkerWriter, ChangeRecorder, DurabilityPolicy, SyncQueue, WriteObservers, WriteQueues,
 };
 
 use super::data_host::DataHost;
 use super::instance::Instance;
-use super::{LogState, Server, users};
+use super::{DurabilityState, Server, users};
 use crate::backup::state::BackupProgress;
 use crate::catalog::CatalogStore;
 use crate::cluster_adapters::keyspace::NodeAdapter;
 use crate::cluster_wide::ClusterWideState;
 use crate::consumers::PendingChangeConsumers;
 use crate::error::{Error, Result};
-use crate::jobs::Jobs;
+use crate::jobs::JobScheduler;
 use crate::loading::LoadingState;
 use crate::proxy::replicated::ReplicatedServerState;
 use crate::psync::primary::feed::ReplicationFeed;
@@ -69,7 +69,7 @@ pub(crate) fn build(
     tls: Tls,
 ) -> Result<Arc<Server>> {
     let acl = AclStore::new(commands);
-    acl.set_channels_of_new_users(config.acl_pubsub_default);
+    acl.set_default_channel_access(config.acl_pubsub_default);
     users::load(&acl, &config)?;
     acl.log().set_capacity(config.acllog_max_len as usize);
     let users_at_start = acl.generation();
@@ -105,7 +105,9 @@ pub(crate) fn build(
     };
     let workers = Arc::default();
     let replica = Arc::<Replica>::default();
-    data.write_queues.observers().set_stamper(Arc::clone(&replica.ledger) as Arc<dyn BatchStamper>);
+    data.write_queues
+        .observers()
+        .set_batch_marker_writer(Arc::clone(&replica.ledger) as Arc<dyn BatchMarkerWriter>);
     let notifier = Notifier::new(&data, Arc::clone(&workers));
     notifier.set_events(config.snapshot().notify_keyspace_events);
     let host = DataHost {
@@ -122,7 +124,12 @@ pub(crate) fn build(
     let catalog = CatalogStore::new(cluster.clone());
     let server = Arc::new(Server {
         data: Arc::new(Data::new(data, host)),
-        log: LogState { durability, sync_queue, committer: OnceLock::new(), metrics: log_metrics },
+        log: DurabilityState {
+            durability,
+            sync_queue,
+            committer: OnceLock::new(),
+            metrics: log_metrics,
+        },
         transience: Default::default(),
         instance: Instance::new(run_id, users_at_start),
         diagnostics: Diagnostics::new(Arc::clone(&config), commands),
@@ -137,7 +144,7 @@ pub(crate) fn build(
         notifier,
         relay: Arc::default(),
         parked_watches: Default::default(),
-        jobs: Jobs::default(),
+        jobs: JobScheduler::default(),
         scripting: Scripting::default(),
         catalog,
         search,
@@ -154,7 +161,7 @@ pub(crate) fn build(
         watchdog: Arc::new(watchdog),
         shutdown_reason: OnceLock::new(),
     });
-    server.configure_feed(&server.config.snapshot());
+    server.configure_replication_feed(&server.config.snapshot());
     Ok(server)
 }
 
@@ -174,9 +181,9 @@ fn open_changes(
     }
     let stream =
         Arc::new(ChangeStream::open(store, databases, keep, loading.active_flag(), &random_id()?)?);
-    observed.set_recorder(Arc::clone(&stream) as Arc<dyn ChangeRecorder>);
+    observed.set_change_recorder(Arc::clone(&stream) as Arc<dyn ChangeRecorder>);
     if stream.is_enabled() {
-        observed.begin_recording();
+        observed.start_recording_changes();
     }
     Ok(Some(stream))
 }

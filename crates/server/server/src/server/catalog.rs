@@ -15,18 +15,18 @@ impl Server {
     ///
     /// # Errors
     /// Fails if the stored catalog cannot be read.
-    pub(crate) fn loaded_catalog(&self) -> Result<Option<Arc<Catalog>>, CommandError> {
+    pub(crate) fn catalog_if_loaded(&self) -> Result<Option<Arc<Catalog>>, CommandError> {
         let load = |server: &Arc<Server>| {
             server.catalog.load(&server.data);
-            server.workers.wake();
+            server.workers.wake_all();
         };
-        self.catalog.try_current(&self.data, || self.jobs.run_internal_job(Box::new(load)))
+        self.catalog.try_current_catalog(&self.data, || self.jobs.run_internal_job(Box::new(load)))
     }
 
     /// Returns the current catalog, or the last known one while libraries are loading, so that
     /// `INFO` never has to wait.
     pub(crate) fn last_known_catalog(&self) -> Arc<Catalog> {
-        self.loaded_catalog().ok().flatten().unwrap_or_else(|| self.catalog.last_known())
+        self.catalog_if_loaded().ok().flatten().unwrap_or_else(|| self.catalog.cached_catalog())
     }
 
     /// Removes search cursors that are idle or whose user or index no longer exists. Called several
@@ -36,7 +36,7 @@ impl Server {
             return;
         }
         self.jobs.run_in_background(Box::new(|server| {
-            let Ok(Some(catalog)) = server.loaded_catalog() else { return };
+            let Ok(Some(catalog)) = server.catalog_if_loaded() else { return };
             let indexes = catalog.indexes.values().map(|index| index.access_scope_hash()).collect();
             // A standalone server keeps the connections of a disabled user, as Redis does, so it
             // keeps the user's cursors too.
@@ -44,7 +44,7 @@ impl Server {
                 let user = login.user(&server.acl);
                 user.is_some_and(|user| user.is_enabled() || server.replicated.is_none())
             };
-            server.search.cursors.remove_unused(clock::monotonic(), &indexes, is_user);
+            server.search.cursors.remove_stale_cursors(clock::monotonic_now(), &indexes, is_user);
         }));
     }
 }

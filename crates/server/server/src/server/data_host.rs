@@ -39,7 +39,7 @@ impl Host for DataHost {
     }
 
     fn wake_workers(&self) {
-        self.workers.wake();
+        self.workers.wake_all();
     }
 
     fn serve_waiters(&self, queue_id: QueueId) {
@@ -56,7 +56,7 @@ impl Host for DataHost {
         };
         self.loading.is_active()
             || self.loading.is_replacing()
-            || self.replica.refuses_writes()
+            || self.replica.is_read_only()
             || self.cluster.as_deref().is_some_and(is_followed)
     }
 }

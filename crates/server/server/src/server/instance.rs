@@ -24,7 +24,7 @@ impl Instance {
     pub(super) fn new(run_id: String, users_at_start: u64) -> Instance {
         Instance {
             run_id,
-            started: clock::monotonic(),
+            started: clock::monotonic_now(),
             users_at_start,
             measurements: OnceLock::new(),
             ports: OnceLock::new(),

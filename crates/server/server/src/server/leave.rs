@@ -19,8 +19,8 @@ impl Server {
     /// Releases everything that a session holds after its connection has closed.
     pub(crate) fn clean_up_session(&self, session: &mut Session) {
         self.jobs.cancel(session.client().id());
-        session.end_loan();
-        self.unwatch(session.take_watched());
+        session.reclaim_shared_state();
+        self.unwatch(session.take_watched_keys());
         if let Some(transaction) = session.end_transaction() {
             self.drop_transaction(transaction);
         }
@@ -34,22 +34,24 @@ impl Server {
         }));
     }
 
-    /// Unwatches keys that were [taken](Session::take_watched) from a session. A concurrent write
+    /// Unwatches keys that were [taken](Session::take_watched_keys) from a session. A concurrent write
     /// may still mark the watch as modified, which is harmless.
     pub(crate) fn unwatch(&self, watched: (WatchedKeys, WatchFlag)) {
         let mut guard = self.data.queue_guard();
-        self.unwatch_with(watched, |queue_id, key, flag| guard.lock(queue_id).unwatch(key, flag));
+        self.unwatch_with_held_lock(watched, |queue_id, key, flag| {
+            guard.lock(queue_id).unwatch(key, flag)
+        });
     }
 
     /// Unwatches keys for a caller that may already hold a queue lock. A small set is removed
     /// inline through `remove`, and a large one in the background.
-    pub(crate) fn unwatch_with(
+    pub(crate) fn unwatch_with_held_lock(
         &self,
         (watched, flag): (WatchedKeys, WatchFlag),
         mut remove: impl FnMut(QueueId, &[u8], &WatchFlag),
     ) {
-        if let Some(ticket) = watched.take_ticket() {
-            watch::release(self, ticket);
+        if let Some(ticket) = watched.take_remote_watch() {
+            watch::release_remote_watch(self, ticket);
         }
         if watched.len() <= MAX_INLINE_CLEANUP {
             for (_, key, WatchedKey { queue_id, .. }) in watched.iter() {

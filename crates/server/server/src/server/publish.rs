@@ -29,12 +29,13 @@ impl Server {
         }
         if let Some(cluster) = &self.cluster {
             let term = |shard| Some((shard, cluster.shards.get(shard).lease()?.term));
-            let led: Vec<(ShardId, Term)> = cluster.shards.led_shards().filter_map(term).collect();
+            let led: Vec<(ShardId, Term)> =
+                cluster.shards.locally_led_shards().filter_map(term).collect();
             self.notifier.invalidate_on_leader_change(led);
         }
         if let Some(order) = self.notifier.begin_expiry_scan_if_due() {
             let scan = move |server: &Arc<Server>| {
-                let scope = KeyScope::led_shards(&server.data);
+                let scope = KeyScope::leader_shards(&server.data);
                 server.notifier.scan_deadlines(order, |key| scope.contains(key));
             };
             self.jobs.run_in_background(Box::new(scan));

@@ -7,12 +7,12 @@
 use std::sync::Arc;
 
 use aryavarth_os::process;
-use aryavarth_settings::{ChangeRejected, Config, ConfigChanges};
+use aryavarth_settings::{Config, ConfigChanges, RejectedChangeError};
 use rustls::ServerConfig;
 
 use crate::cluster_wide::peer_port;
 use crate::server::Server;
-use crate::tls::{self, TlsProblem};
+use crate::tls::{self, TlsConfigError};
 
 /// The settings that configure TLS for clients.
 const TLS: [&str; 5] =
@@ -25,7 +25,7 @@ impl Server {
     ///
     /// # Errors
     /// Returns the setting that could not be applied, in which case nothing has changed.
-    pub fn reconfigure(&self, changes: &ConfigChanges) -> Result<(), ChangeRejected> {
+    pub fn reconfigure(&self, changes: &ConfigChanges) -> Result<(), RejectedChangeError> {
         for name in &changes.set {
             peer_port::check_setting(
                 &self.config,
@@ -34,12 +34,12 @@ impl Server {
                 &changes.after.display_value(name),
             )?;
         }
-        let is_transient = self.transience.is_active();
+        let is_transient = self.transience.is_transient();
         let tls = load_tls(changes)?;
         raise_open_file_limit(&changes.before, changes.after.maxclients)?;
         self.renew_certificates_of_peers(changes)?;
         if let Some(loaded) = tls {
-            self.tls.replace(&changes.after, loaded);
+            self.tls.replace_server_config(&changes.after, loaded);
         }
         if changes.has_changed(|config| config.log_level)
             && let Some(logging) = self.logging.get()
@@ -56,32 +56,35 @@ impl Server {
         if changes.has_changed(|config| config.durability) && !is_transient {
             self.log.durability.set(changes.after.durability);
         }
-        self.configure_feed(&changes.after);
+        self.configure_replication_feed(&changes.after);
         Ok(())
     }
 
     /// Applies the replication settings to the feed. They have no effect in a sharded cluster,
     /// which has no feed.
-    pub(super) fn configure_feed(&self, config: &Config) {
+    pub(super) fn configure_replication_feed(&self, config: &Config) {
         if !self.data.is_sharded() {
             self.primary.feed.configure(config);
         }
     }
 
     /// Reloads the peer certificates if any of their settings was set, even to the same file.
-    fn renew_certificates_of_peers(&self, changes: &ConfigChanges) -> Result<(), ChangeRejected> {
+    fn renew_certificates_of_peers(
+        &self,
+        changes: &ConfigChanges,
+    ) -> Result<(), RejectedChangeError> {
         let Some(setting) = changes.set.iter().find(|name| PEER_TLS.contains(name)) else {
             return Ok(());
         };
-        let loaded = tls::load_peers(&changes.after).map_err(declined)?;
+        let loaded = tls::load_peer_certificates(&changes.after).map_err(declined)?;
         match loaded {
-            Some(loaded) if self.tls.secures_peers() => {
-                self.tls.renew_peers(&changes.after, loaded).map_err(declined)
+            Some(loaded) if self.tls.is_peer_tls_enabled() => {
+                self.tls.replace_peer_certificates(&changes.after, loaded).map_err(declined)
             }
-            None if !self.tls.secures_peers() => Ok(()),
+            None if !self.tls.is_peer_tls_enabled() => Ok(()),
             _ => {
                 let why = "whether nodes talk over TLS is decided at the start: set it in the file and restart";
-                Err(ChangeRejected { setting, why: why.to_owned() })
+                Err(RejectedChangeError { setting, why: why.to_owned() })
             }
         }
     }
@@ -92,7 +95,7 @@ impl Server {
             self.acl.set_default_password(password);
         }
         if changes.has_changed(|config| config.acl_pubsub_default) {
-            self.acl.set_channels_of_new_users(changes.after.acl_pubsub_default);
+            self.acl.set_default_channel_access(changes.after.acl_pubsub_default);
         }
         if changes.has_changed(|config| config.acllog_max_len) {
             self.acl.log().set_capacity(changes.after.acllog_max_len as usize);
@@ -101,23 +104,23 @@ impl Server {
 }
 
 /// Loads a new client TLS configuration if any TLS setting was set, even to the same file.
-fn load_tls(changes: &ConfigChanges) -> Result<Option<Arc<ServerConfig>>, ChangeRejected> {
+fn load_tls(changes: &ConfigChanges) -> Result<Option<Arc<ServerConfig>>, RejectedChangeError> {
     if !changes.set.iter().any(|name| TLS.contains(name)) {
         return Ok(None);
     }
     tls::load(&changes.after).map_err(declined)
 }
 
-fn declined(problem: TlsProblem) -> ChangeRejected {
-    ChangeRejected { setting: problem.setting, why: problem.to_string() }
+fn declined(problem: TlsConfigError) -> RejectedChangeError {
+    RejectedChangeError { setting: problem.setting, why: problem.to_string() }
 }
 
 /// Raises the open file limit to accommodate `maxclients`.
 pub(crate) fn raise_open_file_limit(
     before: &Config,
     maxclients: u32,
-) -> Result<(), ChangeRejected> {
-    let sentinel = u64::from(before.sentinel_connections());
+) -> Result<(), RejectedChangeError> {
+    let sentinel = u64::from(before.max_sentinel_connections());
     let wanted = u64::from(maxclients) + sentinel;
     if maxclients == before.maxclients || process::raise_open_file_limit(wanted) == wanted {
         return Ok(());
@@ -126,5 +129,5 @@ pub(crate) fn raise_open_file_limit(
     let why = format!(
         "The operating system is not able to handle the specified number of clients, try with {most}"
     );
-    Err(ChangeRejected { setting: "maxclients", why })
+    Err(RejectedChangeError { setting: "maxclients", why })
 }

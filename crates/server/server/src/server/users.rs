@@ -5,9 +5,9 @@
 //!  or `user` lines ─▶ AclStore    requirepass replaces the passwords of `default`
 //! ```
 
-use aryavarth_acl::{AclStore, UsersToSave};
+use aryavarth_acl::{AclStore, UserSaveScope};
 use aryavarth_connections::clients::ClientId;
-use aryavarth_settings::{Config, SettingOrigin, UserLine, warn_if_public};
+use aryavarth_settings::{AclUserDefinition, Config, SettingOrigin, warn_if_world_readable};
 
 use super::Server;
 use crate::error::{Error, Result};
@@ -18,13 +18,13 @@ impl Server {
         // Hold the configuration lock, because a password set concurrently would otherwise be lost.
         self.config.with_settings_locked(|config| load(&self.acl, config))?;
         self.disconnect_deleted_users(None);
-        self.warn_of_overridden_users();
+        self.warn_about_overridden_users();
         Ok(())
     }
 
     /// Warns about local users that the cluster overrides, so that an operator who changed a
     /// password in a file learns that it has no effect.
-    pub(crate) fn warn_of_overridden_users(&self) {
+    pub(crate) fn warn_about_overridden_users(&self) {
         let users = self.acl.overridden_local_users().join(" ");
         if !users.is_empty() {
             tracing::warn!(
@@ -36,8 +36,8 @@ impl Server {
     }
 
     /// Returns which set of users `ACL SAVE` and `CONFIG REWRITE` should write.
-    pub(crate) fn saved_users(&self) -> UsersToSave {
-        if self.replicated.is_some() { UsersToSave::InForce } else { UsersToSave::Own }
+    pub(crate) fn users_to_save(&self) -> UserSaveScope {
+        if self.replicated.is_some() { UserSaveScope::InForce } else { UserSaveScope::Own }
     }
 
     /// Closes the connections of deleted users, except for the client `spared`.
@@ -47,7 +47,7 @@ impl Server {
         for client in self.clients.all() {
             let orphan = !is_user(&client.names().user);
             if orphan && Some(client.id()) != spared {
-                self.workers.kill(&client);
+                self.workers.kill_client(&client);
             }
         }
     }
@@ -59,11 +59,11 @@ impl Server {
 /// Fails if a user is invalid, reporting the file and line. An invalid `aclfile` changes nothing.
 pub fn load(acl: &AclStore, config: &Config) -> Result<()> {
     let password = config.requirepass.reveal().map(str::as_bytes);
-    if let SettingOrigin::File { path, .. } = config.origin_of("requirepass") {
-        warn_if_public("requirepass", &path);
+    if let SettingOrigin::File { path, .. } = config.setting_origin("requirepass") {
+        warn_if_world_readable("requirepass", &path);
     }
     if let Some(path) = &config.aclfile {
-        warn_if_public("aclfile", path);
+        warn_if_world_readable("aclfile", path);
         if password.is_some() {
             tracing::warn!(
                 "`requirepass` has no effect if the `aclfile` has a line for the user `default`"
@@ -82,7 +82,7 @@ pub fn load(acl: &AclStore, config: &Config) -> Result<()> {
 
 /// Adds the user defined by one configuration line. `before` holds the earlier lines, to detect
 /// duplicates.
-fn take(acl: &AclStore, user: &UserLine, before: &[UserLine]) -> Result<()> {
+fn take(acl: &AclStore, user: &AclUserDefinition, before: &[AclUserDefinition]) -> Result<()> {
     let mut words = user.line.split_ascii_whitespace();
     let name = words.next().unwrap_or_default();
     let wrong =
@@ -104,7 +104,8 @@ mod tests {
 
     fn config(lines: &[&str]) -> Config {
         let place = SettingOrigin::File { path: "a.toml".into(), line: 3, column: 9 };
-        let line = |line: &&str| UserLine { line: (*line).to_owned(), place: place.clone() };
+        let line =
+            |line: &&str| AclUserDefinition { line: (*line).to_owned(), place: place.clone() };
         let mut config = Config::default();
         config.user = lines.iter().map(line).collect();
         config
@@ -141,7 +142,7 @@ mod tests {
         let mut config = config(&["default on nopass ~* +@all"]);
         config.requirepass = Secret::new("pw");
         load(&acl, &config).unwrap();
-        assert!(!acl.default_login().needs_no_authentication());
+        assert!(!acl.default_login().is_auth_optional());
         assert!(acl.authenticate(b"default", b"pw").is_ok());
     }
 

@@ -39,7 +39,7 @@ impl NodeBuilder {
         let clustered = ClusterHandle {
             timing: options.timing,
             node: OnceLock::new(),
-            views: Arc::new(ViewPublisher::new(shards.route_changes())),
+            views: Arc::new(ViewPublisher::new(shards.route_change_signal())),
             shards,
             store,
             runtime: runtime.handle().clone(),
@@ -52,7 +52,7 @@ impl NodeBuilder {
     /// Starts the node.
     pub fn start(self, server: &Arc<Server>, start: StartupMode) -> Result<(), NodeError> {
         let Some(cluster) = &server.cluster else { return Ok(()) };
-        self.runtime.spawn(complete_batches(
+        self.runtime.spawn(complete_committed_batches(
             self.completion_task,
             self.write_queues,
             &server.workers,
@@ -95,11 +95,11 @@ pub(super) fn apply_join_setting(
 pub(crate) fn wake_on_route_changes(shards: &LocalShards, workers: &Workers) {
     let workers = workers.all().to_vec();
     let wake = move || workers.iter().for_each(|worker| worker.send(WorkerMessage::Resume));
-    shards.route_changes().set_waker(wake);
+    shards.route_change_signal().set_waker(wake);
 }
 
 /// Completes batches once they are committed, and wakes the workers.
-pub(crate) fn complete_batches(
+pub(crate) fn complete_committed_batches(
     completion_task: CompletionTask,
     write_queues: WriteQueues,
     workers: &Workers,

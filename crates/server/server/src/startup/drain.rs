@@ -27,14 +27,14 @@ pub(crate) fn await_client_migration(cluster: Option<&ClusterHandle>, stats: &St
     if !has_handed_over(cluster) {
         return;
     }
-    let begun = clock::monotonic();
+    let begun = clock::monotonic_now();
     let mut seen = stats.server_totals().received;
     let mut since = begun;
-    while clock::monotonic() < (since + SILENCE).min(begun + DEPARTURE) {
+    while clock::monotonic_now() < (since + SILENCE).min(begun + DEPARTURE) {
         std::thread::sleep(SILENCE / 10);
         let now_received = stats.server_totals().received;
         if now_received != seen {
-            (seen, since) = (now_received, clock::monotonic());
+            (seen, since) = (now_received, clock::monotonic_now());
         }
     }
 }
@@ -60,7 +60,7 @@ pub(crate) fn unblock_all_forwarded(server: &Server) {
 
 /// Waits for the last replies to other nodes, which may still be queued after the workers have
 /// exited.
-pub(crate) fn await_last_replies(
+pub(crate) fn drain_peer_replies(
     cluster: Option<&ClusterHandle>,
     replicated: Option<&ReplicatedServerState>,
 ) {
@@ -71,5 +71,5 @@ pub(crate) fn await_last_replies(
 }
 
 fn has_handed_over(cluster: Option<&ClusterHandle>) -> bool {
-    cluster.is_some_and(|it| it.shards.led_shards().next().is_none())
+    cluster.is_some_and(|it| it.shards.locally_led_shards().next().is_none())
 }

@@ -17,7 +17,7 @@ use parking_lot::{Mutex, MutexGuard};
 use x509_cert::certificate::{CertificateInner, Raw};
 use x509_cert::der::Decode;
 
-use crate::tls::Named;
+use crate::tls::TlsFile;
 
 type Certificate = CertificateInner<Raw>;
 
@@ -30,17 +30,17 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Tracks the expiration time of each certificate file in use.
 #[derive(Debug, Default)]
-pub struct Expiries(Mutex<Known>);
+pub struct CertificateExpiries(Mutex<Known>);
 
 #[derive(Debug, Default)]
 struct Known {
-    files: BTreeMap<CertificateFile, Expiry>,
+    files: BTreeMap<CertificateFile, CertificateExpiry>,
     checked: Duration,
 }
 
 /// When a certificate file stops being usable, as determined by its most relevant certificate.
 #[derive(Clone, Debug)]
-pub struct Expiry {
+pub struct CertificateExpiry {
     pub path: PathBuf,
     /// The expiration time, as a duration since the Unix epoch.
     pub at: Duration,
@@ -57,13 +57,13 @@ enum Stage {
     Past,
 }
 
-impl Expiries {
+impl CertificateExpiries {
     fn known(&self) -> MutexGuard<'_, Known> {
         self.0.lock()
     }
 
     /// Reads and records the expiration times of the certificates used for client connections.
-    pub fn note_clients(&self, config: &Config) {
+    pub fn track_client_certificates(&self, config: &Config) {
         if config.tls_port == 0 {
             return;
         }
@@ -74,7 +74,7 @@ impl Expiries {
             // Clients may rely on any of these authorities, so track the one that expires next.
             let file = CertificateFile::ClientAuthorities;
             let periods: Vec<_> = read(file, path).iter().map(validity).collect();
-            let valid = periods.iter().filter(|period| clock::wall() < period.end);
+            let valid = periods.iter().filter(|period| clock::wall_clock_now() < period.end);
             let next = valid.min_by_key(|period| period.end);
             let next = next.or_else(|| periods.iter().max_by_key(|period| period.end));
             self.note(file, path, next.cloned());
@@ -82,7 +82,7 @@ impl Expiries {
     }
 
     /// Reads and records the expiration times of the certificates used between nodes.
-    pub fn note_peers(&self, config: &Config) {
+    pub fn track_peer_certificates(&self, config: &Config) {
         let chain = self.note_chain(CertificateFile::Peer, config.peer_tls_cert_file.as_ref());
         let path = config.peer_tls_ca_cert_file.as_ref();
         self.note_peer_authorities(path, &chain);
@@ -114,19 +114,23 @@ impl Expiries {
     fn note(&self, file: CertificateFile, path: &Path, period: Option<Range<Duration>>) {
         let mut known = self.known();
         known.files.remove(&file);
-        known.files.extend(period.map(|period| (file, Expiry::new(path, period))));
+        known.files.extend(period.map(|period| (file, CertificateExpiry::new(path, period))));
         known.checked = Duration::ZERO;
     }
 
     /// Returns the expiry of each certificate file, along with the name of its setting.
-    pub fn all(&self) -> Vec<(&'static str, Expiry)> {
-        self.known().files.iter().map(|(file, expiry)| (file.setting(), expiry.clone())).collect()
+    pub fn all(&self) -> Vec<(&'static str, CertificateExpiry)> {
+        self.known()
+            .files
+            .iter()
+            .map(|(file, expiry)| (file.setting_name(), expiry.clone()))
+            .collect()
     }
 
     /// Returns the certificates that have expired, or are overdue for renewal.
-    pub fn expiring(&self) -> Vec<ExpiringCertificate> {
-        let expiring = |(file, expiry): (&CertificateFile, &Expiry)| {
-            let has_expired = expiry.stage(clock::wall())? == Stage::Past;
+    pub fn expiring_certificates(&self) -> Vec<ExpiringCertificate> {
+        let expiring = |(file, expiry): (&CertificateFile, &CertificateExpiry)| {
+            let has_expired = expiry.stage(clock::wall_clock_now())? == Stage::Past;
             Some(ExpiringCertificate { file: *file, expires: expiry.at.as_secs(), has_expired })
         };
         self.known().files.iter().filter_map(expiring).collect()
@@ -134,7 +138,7 @@ impl Expiries {
 
     /// Logs a warning for certificates that have expired or soon will. The warning repeats daily
     /// and after any change.
-    pub fn warn(&self, now: Duration) {
+    pub fn log_expiry_warnings(&self, now: Duration) {
         let mut known = self.known();
         if known.files.is_empty()
             || known.checked != Duration::ZERO && now < known.checked + INTERVAL
@@ -142,9 +146,9 @@ impl Expiries {
             return;
         }
         known.checked = now.max(Duration::from_nanos(1));
-        let wall = clock::wall();
+        let wall = clock::wall_clock_now();
         for (file, expiry) in &mut known.files {
-            let setting = file.setting();
+            let setting = file.setting_name();
             let Some(stage) = expiry.stage(wall) else { continue };
             let is_logged = |(logged, at): (Stage, Duration)| logged == stage && now < at + REPEAT;
             if expiry.logged.is_some_and(is_logged) {
@@ -166,11 +170,11 @@ impl Expiries {
     }
 }
 
-impl Expiry {
-    fn new(path: &Path, validity: Range<Duration>) -> Expiry {
+impl CertificateExpiry {
+    fn new(path: &Path, validity: Range<Duration>) -> CertificateExpiry {
         let notice = (validity.end.saturating_sub(validity.start) / 4).min(MAX_NOTICE);
         let warn_from = validity.end.saturating_sub(notice);
-        Expiry { path: path.to_owned(), at: validity.end, warn_from, logged: None }
+        CertificateExpiry { path: path.to_owned(), at: validity.end, warn_from, logged: None }
     }
 
     /// Returns how urgent a renewal is at the wall-clock time `now`, or `None` if it is not due.
@@ -189,10 +193,10 @@ impl Expiry {
 
 /// Parses the certificates of a file that the caller has just loaded successfully.
 fn read(file: CertificateFile, path: &Path) -> Vec<Certificate> {
-    let encoded = Named { setting: file.setting(), path }.certificates().unwrap_or_default();
+    let encoded = TlsFile { setting: file.setting_name(), path }.certificates().unwrap_or_default();
     let parsed = encoded.iter().filter_map(|it| Certificate::from_der(it).ok());
     let certificates: Vec<Certificate> = parsed.collect();
-    if certificates.iter().any(|it| clock::wall() < validity(it).start) {
+    if certificates.iter().any(|it| clock::wall_clock_now() < validity(it).start) {
         tracing::warn!(file = %path.display(), "the certificate is not valid yet: is the clock right?");
     }
     certificates
@@ -227,7 +231,7 @@ mod tests {
     fn warnings_begin_in_the_last_quarter_of_the_lifetime_and_at_most_30_days_ahead() {
         let hour = |number: u64| Duration::from_secs(number * 3600);
         for (lifetime, first_warning) in [(24, 18), (365 * 24, 335 * 24)] {
-            let expiry = Expiry::new(Path::new(""), hour(100)..hour(100 + lifetime));
+            let expiry = CertificateExpiry::new(Path::new(""), hour(100)..hour(100 + lifetime));
             assert_eq!(expiry.stage(hour(99 + first_warning)), None);
             assert_eq!(expiry.stage(hour(100 + first_warning)), Some(Stage::Near));
             assert_eq!(expiry.stage(hour(99 + lifetime)), Some(Stage::Near));

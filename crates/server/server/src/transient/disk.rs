@@ -64,7 +64,7 @@ impl TransientDisk {
             TransientLocation::Volume(volume) => BudgetedStorage::in_directory(real, volume),
             TransientLocation::Memory => BudgetedStorage::unlimited(real),
         };
-        memory.begin_using_heap();
+        memory.enable_heap_files();
         TransientDisk { real, memory, directory, folder, place, state: Mutex::default() }
     }
 
@@ -86,7 +86,7 @@ impl TransientDisk {
     ///
     /// # Errors
     /// Fails if the folder already contains files or another server is using it.
-    pub fn claim_folder(&self) -> io::Result<()> {
+    pub fn create_and_lock_directory(&self) -> io::Result<()> {
         let taken = || io::Error::other(format!("{} is in use", self.folder.display()));
         let require_empty = || match self.real.list(&self.folder)?.iter().all(|it| it == LOCK) {
             true => Ok(()),
@@ -103,7 +103,7 @@ impl TransientDisk {
         Ok(())
     }
 
-    /// Copies all files into the [claimed](Self::claim_folder) folder while writes continue. On
+    /// Copies all files into the [claimed](Self::create_and_lock_directory) folder while writes continue. On
     /// success, this disk behaves like the real one from then on. A crash during the copy leaves an
     /// incomplete store in the folder.
     ///
@@ -125,12 +125,12 @@ impl TransientDisk {
         let mut state = self.state.lock();
         attempt.finish()?;
         state.files.clear();
-        self.memory.stop_using_heap();
+        self.memory.disable_heap_files();
         Ok(())
     }
 
-    /// Deletes the [claimed](Self::claim_folder) folder, unless the store has become durable.
-    pub fn release_folder(&self) -> io::Result<()> {
+    /// Deletes the [claimed](Self::create_and_lock_directory) folder, unless the store has become durable.
+    pub fn remove_unused_directory(&self) -> io::Result<()> {
         let mut state = self.state.lock();
         if state.is_durable() {
             return Ok(());

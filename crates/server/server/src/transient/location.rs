@@ -9,7 +9,7 @@ use std::sync::Arc;
 use aryavarth::disk::{Access, Disk, DiskFile};
 
 use super::unnamed::UnnamedFile;
-use crate::memory_files::{LimitedFile, MemoryFiles};
+use crate::memory_files::{MemoryFiles, SizeLimitedFile};
 
 #[derive(Debug)]
 pub(crate) enum TransientLocation {
@@ -20,7 +20,7 @@ pub(crate) enum TransientLocation {
 
 impl TransientLocation {
     /// Finds a writable volume, preferring `directory` because the operator chose it for the data.
-    pub fn find(disk: &dyn Disk, directory: &Path) -> TransientLocation {
+    pub fn find_writable(disk: &dyn Disk, directory: &Path) -> TransientLocation {
         let volumes = [directory.to_owned(), std::env::temp_dir(), PathBuf::from("/var/tmp")];
         let takes_files = |directory: &PathBuf| {
             create_unnamed(disk, directory, 1).is_ok_and(|file| file.allocate(1).is_ok())
@@ -38,7 +38,7 @@ impl TransientLocation {
         memory: &Arc<MemoryFiles>,
         capacity: u64,
     ) -> io::Result<Arc<dyn DiskFile>> {
-        let in_memory = LimitedFile::on_heap(memory, capacity)?;
+        let in_memory = SizeLimitedFile::on_heap(memory, capacity)?;
         if let TransientLocation::Volume(directory) = self
             && let Ok(on_volume) = create_unnamed(disk, directory, capacity)
         {

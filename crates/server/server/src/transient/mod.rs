@@ -48,7 +48,7 @@ impl TransientState {
         self.disk.get().filter(|_| !self.has_ended.load(Ordering::Acquire)).map(Arc::as_ref)
     }
 
-    pub fn is_active(&self) -> bool {
+    pub fn is_transient(&self) -> bool {
         self.disk().is_some()
     }
 }

@@ -15,19 +15,19 @@ use std::sync::Arc;
 
 use aryavarth::disk::DiskFile;
 
-use crate::memory_files::LimitedFile;
+use crate::memory_files::SizeLimitedFile;
 
 /// An anonymous file that is stored on disk and overflows into heap memory when the volume is full.
 /// Only one thread may change its length at a time.
 #[derive(Debug)]
 pub(super) struct UnnamedFile {
     head: Arc<dyn DiskFile>,
-    tail: LimitedFile,
+    tail: SizeLimitedFile,
 }
 
 impl UnnamedFile {
     /// Creates a file from an on-disk head and an in-memory tail, both of which must be empty.
-    pub fn new(head: Arc<dyn DiskFile>, tail: LimitedFile) -> UnnamedFile {
+    pub fn new(head: Arc<dyn DiskFile>, tail: SizeLimitedFile) -> UnnamedFile {
         UnnamedFile { head, tail }
     }
 

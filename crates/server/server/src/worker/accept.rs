@@ -13,7 +13,7 @@ use aryavarth_connections::net::socket::Socket;
 use aryavarth_connections::net::tunnel::{Tunnel, TunnelOwner};
 use aryavarth_connections::session::Session;
 use aryavarth_connections::session::handover::SessionHandover;
-use aryavarth_keyspace::ReadFrom;
+use aryavarth_keyspace::ReadPreference;
 use aryavarth_resp::Reply;
 use aryavarth_settings::ReplicaReads;
 use mio::{Registry, Token};
@@ -100,7 +100,7 @@ impl Connections {
     }
 
     /// Starts serving a connection that a follower has tunnelled to this node.
-    pub(super) fn adopt_tunnel(&mut self, tunnel: Tunnel, session: &[u8]) {
+    pub(super) fn accept_tunnel(&mut self, tunnel: Tunnel, session: &[u8]) {
         let mut socket = Socket::Tunnel(tunnel);
         let term = self.server.replicated.as_ref().and_then(|it| it.leadership.term());
         let admitted = term.zip(SessionHandover::decode(session)).and_then(|(term, handover)| {
@@ -158,7 +158,7 @@ impl Connections {
             && kept.is_none()
             && local.port() == self.server.config.snapshot().forward_port
         {
-            client.flags().mark_at_forward_port();
+            client.flags().mark_forward_port_client();
         }
         let mut session = Session::new(client, self.server.acl.default_login());
         if closing {
@@ -166,16 +166,16 @@ impl Connections {
         }
         if let ConnectionOrigin::Server(database) = *session.client().origin() {
             session.configure_as_internal();
-            session.select(database);
+            session.select_database(database);
         }
         if self.server.replicated.is_some()
             && self.server.config.snapshot().replica_reads == ReplicaReads::Local
             // On `forward-port` the node reports itself as the master, so reads there must not be
             // stale.
-            && !session.client().flags().is_at_forward_port()
+            && !session.client().flags().is_forward_port_client()
             && !matches!(session.client().origin(), ConnectionOrigin::Node(_))
         {
-            session.set_read_preference(ReadFrom::Local);
+            session.set_read_preference(ReadPreference::Local);
         }
         self.tokens.insert(session.client().id(), token);
         let entry = self.slab.insert(Connection::new(socket, session));

@@ -5,9 +5,9 @@ use std::time::Duration;
 
 use aryavarth_connections::clients::BufferSizes;
 
-use super::connections::{Connections, report_output_limit};
+use super::connections::{Connections, report_output_limit_exceeded};
 use super::revoked::is_job_permission_revoked;
-use crate::dispatch::Wait;
+use crate::dispatch::WaitCondition;
 
 /// Time for clients to read their last replies at shutdown.
 const GRACE: Duration = Duration::from_secs(10);
@@ -36,7 +36,7 @@ impl Connections {
             }
             self.slab[token].output.shrink_if_idle();
             self.slab[token].shrink_decoder();
-            self.update_memory(token);
+            self.update_memory_usage(token);
             let connection = &mut self.slab[token];
             let limits = connection.output_limit(self.server.config.hot_settings());
             let takes_too_much = connection.exceeded_output_limit(&limits, now);
@@ -49,13 +49,14 @@ impl Connections {
             let left = connection.half_closed && connection.client().idle_time() >= GRACE;
             // A half-closed client may still want its replies, but the wait must be bounded because
             // a command such as `WAIT` may never finish.
-            let grace = if connection.blocked_on == Some(Wait::Job) { JOB_GONE } else { GONE };
-            let job = (connection.blocked_on == Some(Wait::Job))
+            let grace =
+                if connection.blocked_on == Some(WaitCondition::Job) { JOB_GONE } else { GONE };
+            let job = (connection.blocked_on == Some(WaitCondition::Job))
                 .then(|| self.server.jobs.describe_client_job(connection.client().id()))
                 .flatten();
             let has_left = connection.peer_closed
                 && connection.blocked_on.is_some()
-                && connection.blocked_on != Some(Wait::Output)
+                && connection.blocked_on != Some(WaitCondition::Output)
                 && connection.client().idle_time() >= grace
                 || job.is_some() && connection.socket.is_abandoned();
             // A writing job continues without its client. The connection is kept so that the job
@@ -69,7 +70,7 @@ impl Connections {
             if let Some(why) = takes_too_much
                 && !connection.ended
             {
-                report_output_limit(&self.server.clients, connection, why);
+                report_output_limit_exceeded(&self.server.clients, connection, why);
             }
             let is_idle = connection.blocked_on.is_none() && !connection.session.has_transfer();
             let reasons = [
@@ -80,7 +81,7 @@ impl Connections {
                 (gone || (left && is_idle), "closed by the client"),
                 // A tunnelled client authenticates with the leader, which enforces this timeout
                 // itself.
-                (unknown && connection.blocked_on != Some(Wait::Tunnel), "auth-timeout"),
+                (unknown && connection.blocked_on != Some(WaitCondition::Tunnel), "auth-timeout"),
                 (silent && is_idle, "timeout"),
             ];
             if let Some((_, reason)) = reasons.into_iter().find(|(applies, _)| *applies) {
@@ -90,9 +91,9 @@ impl Connections {
         let buffers = self.slab.iter().map(|(_, connection)| connection.client().buffer_sizes());
         self.server
             .clients
-            .record_buffers(now, buffers.fold(BufferSizes::default(), BufferSizes::max));
-        self.server.parked_watches.expire(now);
+            .record_peak_buffer_sizes(now, buffers.fold(BufferSizes::default(), BufferSizes::max));
+        self.server.parked_watches.remove_expired(now);
         // Check the total client memory, because its limit may have been lowered.
-        self.evict();
+        self.evict_clients();
     }
 }

@@ -7,15 +7,15 @@ use std::time::Duration;
 use aryavarth_base::clock;
 use aryavarth_connections::clients::{Client, ConnectionOrigin};
 use aryavarth_connections::net::OutputBuffer;
-use aryavarth_connections::net::socket::{ShortRead, Socket};
+use aryavarth_connections::net::socket::{ShortReadBehavior, Socket};
 use aryavarth_connections::session::Session;
 use aryavarth_keyspace::RequestOrigin;
 use aryavarth_resp::Decoder;
 use aryavarth_settings::{HotSettings, OutputLimit};
 
-use super::deliver::{HeldInvalidations, HeldMessages};
+use super::deliver::{DeferredInvalidations, DeferredMessages};
 use super::ready::{RecentServiceTimes, SchedulingClass};
-use crate::dispatch::Wait;
+use crate::dispatch::WaitCondition;
 use crate::jobs::PreparedJob;
 
 /// Maximum bytes per socket read while a large request is arriving.
@@ -58,12 +58,12 @@ pub(super) struct Connection {
     pub is_behind: bool,
     pub output: OutputBuffer,
     /// What the connection waits for before its next request is evaluated.
-    pub blocked_on: Option<Wait>,
+    pub blocked_on: Option<WaitCondition>,
     /// A background job that must not start until all earlier replies and messages are ready to be
     /// sent.
     pub postponed_job: Option<Box<PreparedJob>>,
-    pub held_invalidations: HeldInvalidations,
-    pub held_messages: HeldMessages,
+    pub held_invalidations: DeferredInvalidations,
+    pub held_messages: DeferredMessages,
     /// Whether the socket may have more bytes without another event.
     pub readable: bool,
     /// Whether the socket accepted all bytes of the last write.
@@ -120,8 +120,8 @@ impl Connection {
             output: OutputBuffer::default(),
             blocked_on: None,
             postponed_job: None,
-            held_invalidations: HeldInvalidations::default(),
-            held_messages: HeldMessages::default(),
+            held_invalidations: DeferredInvalidations::default(),
+            held_messages: DeferredMessages::default(),
             readable: true,
             writable: true,
             listed: false,
@@ -191,7 +191,7 @@ impl Connection {
             Ok(bytes) => {
                 self.readable = self.peer_closed
                     || bytes == into.len()
-                    || self.socket.short_read_behavior() == ShortRead::MayHaveMore;
+                    || self.socket.short_read_behavior() == ShortReadBehavior::MayHaveMore;
                 ReadOutcome::Bytes(bytes)
             }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
@@ -244,7 +244,7 @@ impl Connection {
     /// Unread data in the socket would hide a disconnect, and an element could then be popped for a
     /// client that is gone.
     pub fn read_while_blocked(&mut self) -> Option<usize> {
-        let waits = matches!(self.blocked_on, Some(Wait::Keys(_)));
+        let waits = matches!(self.blocked_on, Some(WaitCondition::Keys(_)));
         if !waits
             || !self.readable
             || self.ended
@@ -289,7 +289,7 @@ impl Connection {
         }
     }
 
-    pub fn has_long_output(&self) -> bool {
+    pub fn has_large_output(&self) -> bool {
         self.output.pending_bytes() > EARLY_SEND_THRESHOLD
     }
 
@@ -297,7 +297,7 @@ impl Connection {
     /// a lot of pending output counts as heavy, because one large message makes all its subscribers
     /// slow to serve.
     pub fn scheduling_class(&self) -> SchedulingClass {
-        if self.has_long_output() {
+        if self.has_large_output() {
             SchedulingClass::Heavy
         } else {
             self.recent_turns.scheduling_class()
@@ -308,7 +308,7 @@ impl Connection {
     /// has passed since `now`.
     pub fn flush(&mut self, most: usize, now: Duration) {
         let mut left = most;
-        let has_time = || clock::monotonic().saturating_sub(now) < MAX_FLUSH_TIME;
+        let has_time = || clock::monotonic_now().saturating_sub(now) < MAX_FLUSH_TIME;
         while left > 0 && (most - left < WRITE || has_time()) {
             let bytes = self.output.ready_bytes();
             if bytes.is_empty() {
@@ -358,7 +358,8 @@ impl Connection {
         let over_for = self.over_soft_limit.map(|since| now.saturating_sub(since));
         let stalled_for = self.stalled_for(now);
         // Keep the connection open while a job is running, so that its reply can be delivered.
-        if self.blocked_on == Some(Wait::Job) || self.session.request_origin().is_trusted() {
+        if self.blocked_on == Some(WaitCondition::Job) || self.session.request_origin().is_trusted()
+        {
             return None;
         }
         if over_for.is_some_and(|time| time >= limit.soft_limit_duration()) {
@@ -374,7 +375,7 @@ impl Connection {
     fn stalled_for(&mut self, now: Duration) -> Option<Duration> {
         let sent = self.client().traffic().sent;
         let same = self.stalled.filter(|stall| stall.sent == sent);
-        let is_awaited = self.blocked_on == Some(Wait::Output)
+        let is_awaited = self.blocked_on == Some(WaitCondition::Output)
             || self.session.has_transfer()
             || self.session.exceeded_output_limit()
             || self.has_tunnel_ended();
@@ -409,7 +410,7 @@ impl Connection {
 
     /// Limits the resources held by an unauthenticated client. Called after each of its turns.
     #[cold]
-    pub fn limit_unauthenticated(&mut self) {
+    pub fn enforce_unauthenticated_limits(&mut self) {
         self.shrink_decoder();
         let was_reset = self.session.was_reset();
         let sent = self.client().traffic().sent;
@@ -419,7 +420,7 @@ impl Connection {
     }
 
     /// Returns whether there is output to send and the socket is believed to be writable.
-    pub fn may_send(&self) -> bool {
+    pub fn is_ready_to_send(&self) -> bool {
         let held_back = self.socket.has_buffered_output() == Some(true);
         let waiting =
             self.output.pending_bytes() > 0 || self.output.is_awaiting_commit() || held_back;
@@ -457,11 +458,11 @@ impl Connection {
     pub fn disconnected_while_blocked(&self) -> bool {
         self.peer_closed
             && match self.blocked_on {
-                Some(Wait::Pause(_) | Wait::Leader) => true,
-                Some(Wait::Keys(_)) => self.client().unblock(),
+                Some(WaitCondition::Pause(_) | WaitCondition::Leader) => true,
+                Some(WaitCondition::Keys(_)) => self.client().unblock(),
                 // Drop abandoned console connections, because failed logins at the admin endpoint
                 // could otherwise exhaust `maxclients`.
-                Some(wait) if wait.is_polled() => self.session.is_console(),
+                Some(wait) if wait.needs_polling() => self.session.is_console(),
                 _ => false,
             }
     }
@@ -469,10 +470,10 @@ impl Connection {
     /// Cancels a pause or a wait for keys so that the connection can be closed, unless the reply is
     /// already in flight.
     pub fn stop_waiting(&mut self) {
-        if matches!(self.blocked_on, Some(Wait::Pause(_))) {
+        if matches!(self.blocked_on, Some(WaitCondition::Pause(_))) {
             self.close_after_replies();
         }
-        if matches!(self.blocked_on, Some(Wait::Keys(_))) && self.client().unblock() {
+        if matches!(self.blocked_on, Some(WaitCondition::Keys(_))) && self.client().unblock() {
             self.blocked_on = None;
         }
     }
@@ -489,14 +490,17 @@ impl Connection {
 
     /// Returns whether closing the socket now could lose replies. If another request arrives after
     /// the close, the operating system resets the connection and discards any unsent bytes.
-    pub fn must_linger(&self) -> bool {
+    pub fn needs_lingering_close(&self) -> bool {
         !self.peer_closed && !self.is_unauthenticated() && self.socket.has_unsent_bytes()
     }
 
     /// Returns whether all replies have been sent and no more requests will follow.
     pub fn is_finished(&self) -> bool {
         let all_answered = self.half_closed && self.blocked_on.is_none() && !self.listed;
-        let is_awaited = matches!(self.blocked_on, Some(Wait::Job | Wait::Keys(_) | Wait::Leader));
+        let is_awaited = matches!(
+            self.blocked_on,
+            Some(WaitCondition::Job | WaitCondition::Keys(_) | WaitCondition::Leader)
+        );
         let closes = self.session.is_closing() && !is_awaited;
         (closes || all_answered)
             && !self.session.has_transfer()

@@ -17,11 +17,11 @@ use slab::Slab;
 
 use super::STEP;
 use super::connection::{Connection, EARLY_SEND_THRESHOLD};
-use super::deliver::release_messages;
+use super::deliver::deliver_deferred_messages;
 use super::ready::ReadyConnections;
 use super::requests::backpressure_threshold;
-use crate::dispatch::Wait;
-use crate::proxy::watch::ParkedWatches;
+use crate::dispatch::WaitCondition;
+use crate::proxy::watch::SavedWatches;
 use crate::server::Server;
 
 /// Maximum bytes of a large output to send in one turn, which takes about a millisecond.
@@ -64,7 +64,7 @@ impl Connections {
         }
     }
 
-    pub fn token_of(&self, client: ClientId) -> Option<usize> {
+    pub fn client_token(&self, client: ClientId) -> Option<usize> {
         self.tokens.get(&client).copied()
     }
 
@@ -79,21 +79,19 @@ impl Connections {
     pub fn resume(&mut self, token: usize) {
         let connection = &mut self.slab[token];
         (connection.blocked_on, connection.readable) = (None, true);
-        connection
-            .held_invalidations
-            .release(connection.session.protocol(), &mut connection.output);
+        connection.held_invalidations.flush(connection.session.protocol(), &mut connection.output);
         self.mark_ready(token);
     }
 
     /// Retries a client's request after its records have been fetched from disk.
-    pub fn retry(&mut self, client: ClientId) {
-        let Some(token) = self.token_of(client) else { return };
+    pub fn retry_request(&mut self, client: ClientId) {
+        let Some(token) = self.client_token(client) else { return };
         // Preserve the `readable` flag. The request is already buffered, so there is no need for an
         // extra socket read.
         let readable = self.slab[token].readable;
         self.resume(token);
         self.slab[token].readable = readable;
-        release_messages(self, token);
+        deliver_deferred_messages(self, token);
     }
 
     /// Marks a connection to be closed, even if it is blocked. It is closed the next time it is
@@ -119,7 +117,7 @@ impl Connections {
 
     /// Schedules a connection whose tunnel has become readable or writable.
     pub fn handle_tunnel_ready(&mut self, client: ClientId) {
-        let Some(token) = self.token_of(client) else { return };
+        let Some(token) = self.client_token(client) else { return };
         let connection = &mut self.slab[token];
         if let Socket::Tunnel(tunnel) = &connection.socket {
             connection.peer_closed = tunnel.has_peer_finished();
@@ -130,14 +128,14 @@ impl Connections {
 
     /// Sends the replies that may be sent `now`. Most of a long output is left for the connection's
     /// next turn.
-    pub fn send(&mut self, token: usize, now: Duration) {
+    pub fn send_replies(&mut self, token: usize, now: Duration) {
         self.send_up_to(EARLY_SEND_THRESHOLD, token, now);
     }
 
     /// Sends a large output. This can take milliseconds, so the caller must recheck its time slice
     /// afterwards.
     pub fn send_large_output(&mut self, token: usize) {
-        self.send_up_to(SENT_AT_ONCE, token, clock::monotonic());
+        self.send_up_to(SENT_AT_ONCE, token, clock::monotonic_now());
     }
 
     fn send_up_to(&mut self, most: usize, token: usize, now: Duration) {
@@ -150,12 +148,13 @@ impl Connections {
         while let Some(publication) = connection.output.next_publication() {
             self.server.publish(publication);
         }
-        if let Some(job) = connection.postponed_job.take_if(|_| !connection.output.has_unreleased())
+        if let Some(job) =
+            connection.postponed_job.take_if(|_| !connection.output.has_held_output())
         {
             self.server.jobs.submit(*job);
         }
         connection.refill_output();
-        if connection.may_send() {
+        if connection.is_ready_to_send() {
             let before = connection.output.pending_bytes();
             connection.flush(most, now);
             let sent = before.saturating_sub(connection.output.pending_bytes());
@@ -175,7 +174,7 @@ impl Connections {
         for error in connection.output.take_batch_errors() {
             self.server.stats.worker(self.number).record_error(&error);
         }
-        self.update_memory(token);
+        self.update_memory_usage(token);
         let connection = &mut self.slab[token];
         let pending = connection.output.pending_bytes();
         connection.client().report_output_size(pending);
@@ -183,7 +182,7 @@ impl Connections {
             && !std::mem::replace(&mut connection.awaits, true)
         {
             self.awaiting.push(token);
-            self.handle.wake_on_completion();
+            self.handle.request_completion_wakeup();
         }
         let limits = connection.output_limit(self.server.config.hot_settings());
         // Do not close the connection if that would drop the reply to a committed write. The size
@@ -191,10 +190,10 @@ impl Connections {
         let overflows = limits.hard > 0 && connection.output.backlog_bytes() as u64 > limits.hard
             || connection.session.exceeded_output_limit() && pending == 0;
         if overflows && !connection.ended {
-            report_output_limit(&self.server.clients, connection, "hard limit");
+            report_output_limit_exceeded(&self.server.clients, connection, "hard limit");
             connection.mark_for_close("output buffer limit");
         }
-        if matches!(connection.blocked_on, Some(Wait::Output))
+        if matches!(connection.blocked_on, Some(WaitCondition::Output))
             && connection.output.queued_bytes()
                 <= backpressure_threshold(&self.server.config, connection) / 2
         {
@@ -208,35 +207,35 @@ impl Connections {
         // leadership transfer closes connections that are still active, whose last replies could
         // otherwise be lost.
         let finished = connection.is_finished()
-            && !(self.server.cluster.is_some() && connection.must_linger());
+            && !(self.server.cluster.is_some() && connection.needs_lingering_close());
         if finished {
-            ParkedWatches::park(&self.server, &mut connection.session);
+            SavedWatches::save_session_watch(&self.server, &mut connection.session);
             connection.socket.finish(connection.output.may_retry());
         }
-        if finished || (connection.ended && connection.blocked_on != Some(Wait::Job)) {
+        if finished || (connection.ended && connection.blocked_on != Some(WaitCondition::Job)) {
             self.close(token);
         }
     }
 
     /// Sends the replies whose batches have completed.
-    pub fn send_completed(&mut self) {
+    pub fn send_completed_replies(&mut self) {
         if self.awaiting.is_empty() {
             return;
         }
         // Request a wake-up before checking, so that a batch that completes just afterwards is not
         // missed.
-        self.handle.wake_on_completion();
-        let now = clock::monotonic();
+        self.handle.request_completion_wakeup();
+        let now = clock::monotonic_now();
         for token in std::mem::take(&mut self.awaiting) {
             let Some(connection) = self.slab.get_mut(token) else { continue };
             if std::mem::replace(&mut connection.awaits, false) {
-                self.send(token, now);
+                self.send_replies(token, now);
             }
         }
     }
 
     /// Appends a message to a connection's output, after any pending replies.
-    pub fn append(&mut self, token: usize, write: impl FnOnce(&Server, &mut Connection)) {
+    pub fn append_output(&mut self, token: usize, write: impl FnOnce(&Server, &mut Connection)) {
         // An earlier message may have caused the connection to be closed.
         let Some(connection) = self.slab.get_mut(token) else { return };
         if connection.ended || connection.session.is_closing() {
@@ -251,7 +250,7 @@ impl Connections {
             return;
         }
         connection.output.finish_reply(start, None);
-        if connection.has_long_output() {
+        if connection.has_large_output() {
             self.send_large_output(token);
         } else if !std::mem::replace(&mut connection.has_messages, true) {
             self.receivers.push(token);
@@ -263,15 +262,15 @@ impl Connections {
         if self.receivers.is_empty() {
             return;
         }
-        let now = clock::monotonic();
+        let now = clock::monotonic_now();
         let mut receivers = std::mem::take(&mut self.receivers);
         let mut sent = 0;
-        while sent < receivers.len() && clock::monotonic().saturating_sub(now) < STEP {
+        while sent < receivers.len() && clock::monotonic_now().saturating_sub(now) < STEP {
             let token = receivers[sent];
             sent += 1;
             let Some(connection) = self.slab.get_mut(token) else { continue };
             if std::mem::replace(&mut connection.has_messages, false) {
-                self.send(token, now);
+                self.send_replies(token, now);
             }
         }
         // Reuse the vector's allocation.
@@ -281,15 +280,15 @@ impl Connections {
     }
 
     /// Cancels a connection's wait for keys, if it has one, and removes it from the wait queues.
-    pub fn end_key_wait(&mut self, token: usize) -> Option<BlockedOnKeys> {
-        let key_wait = self.forget_key_wait(token)?;
+    pub fn cancel_key_wait(&mut self, token: usize) -> Option<BlockedOnKeys> {
+        let key_wait = self.take_key_wait(token)?;
         self.server.data.remove_waiter(key_wait.queue_id, &key_wait.waiter);
         Some(key_wait)
     }
 
     /// Clears a connection's wait for keys without touching the wait queues, as is appropriate once
     /// its command has been served.
-    pub fn forget_key_wait(&mut self, token: usize) -> Option<BlockedOnKeys> {
+    pub fn take_key_wait(&mut self, token: usize) -> Option<BlockedOnKeys> {
         let key_wait = self.slab[token].session.end_key_wait()?;
         if let Some(moment) = key_wait.waiter.until {
             self.key_deadlines.remove(&(moment, token));
@@ -299,7 +298,7 @@ impl Connections {
 
     fn close(&mut self, token: usize) {
         self.slab[token].client().unblock();
-        self.end_key_wait(token);
+        self.cancel_key_wait(token);
         let mut connection = self.slab.remove(token);
         connection.log_disconnect();
         // Marking the client as killed also cancels any job that is running for it.
@@ -311,13 +310,13 @@ impl Connections {
         // The worker's lists may still contain this connection's token.
         self.handle.connection_count().fetch_sub(1, Ordering::Relaxed);
         let client = connection.client().id();
-        let is_stopping = self.server.data.shutdown().is_requested();
-        self.server.shutdown_clients.close_or_hold(client, connection.socket, is_stopping);
+        let is_stopping = self.server.data.shutdown_signal().is_requested();
+        self.server.shutdown_clients.close_unless_waiting(client, connection.socket, is_stopping);
     }
 }
 
 /// Logs and counts a client that is disconnected because it reads its replies too slowly.
-pub(super) fn report_output_limit(clients: &Clients, connection: &Connection, why: &str) {
+pub(super) fn report_output_limit_exceeded(clients: &Clients, connection: &Connection, why: &str) {
     let client = connection.client().id().0;
     let pending = connection.output.pending_bytes();
     tracing::warn!(client, pending, "connection closed: output buffer limit exceeded ({why})");

@@ -17,9 +17,9 @@ use aryavarth_settings::LiveConfig;
 
 use super::STEP;
 use super::connection::{Connection, EARLY_SEND_THRESHOLD};
-use super::connections::{Connections, report_output_limit};
+use super::connections::{Connections, report_output_limit_exceeded};
 use super::requests::MAX_UNSENT;
-use crate::dispatch::Wait;
+use crate::dispatch::WaitCondition;
 
 /// Number of recipients to which a short message is delivered between checks of the time limit.
 /// This does not apply to large messages, which can take a millisecond per recipient.
@@ -32,7 +32,7 @@ const MAX_HELD: usize = 16 << 10;
 
 /// Messages that the worker has received but not yet delivered to its clients.
 #[derive(Default)]
-pub(super) struct Deliveries {
+pub(super) struct DeliveryQueue {
     pub queue: VecDeque<PushDelivery>,
     /// Number of recipients that have already been given the first queued message.
     recipients: usize,
@@ -40,13 +40,13 @@ pub(super) struct Deliveries {
     addressing: RecipientSearch,
 }
 
-impl Deliveries {
+impl DeliveryQueue {
     /// Appends messages to their recipients' outputs, for about one [`STEP`].
     pub fn deliver(&mut self, connections: &mut Connections) {
         if self.queue.is_empty() {
             return;
         }
-        let begun = clock::monotonic();
+        let begun = clock::monotonic_now();
         while let Some(delivery) = self.queue.pop_front() {
             if let PushContent::Unaddressed(messages) = &delivery.content {
                 let notifier = &connections.server.notifier;
@@ -57,7 +57,7 @@ impl Deliveries {
                 ) {
                     self.queue.push_front(delivery);
                     next.into_iter().rev().for_each(|delivery| self.queue.push_front(delivery));
-                    if clock::monotonic().saturating_sub(begun) >= STEP {
+                    if clock::monotonic_now().saturating_sub(begun) >= STEP {
                         return;
                     }
                     continue;
@@ -68,8 +68,8 @@ impl Deliveries {
                 if delivery.content.length() > EARLY_SEND_THRESHOLD { 1 } else { AT_ONCE };
             for portion in delivery.to[self.recipients..].chunks(at_once) {
                 for client in portion {
-                    if let Some(token) = connections.token_of(*client) {
-                        connections.append(token, |server, it| {
+                    if let Some(token) = connections.client_token(*client) {
+                        connections.append_output(token, |server, it| {
                             deliver_to(
                                 &server.clients,
                                 &server.config,
@@ -81,7 +81,7 @@ impl Deliveries {
                     }
                 }
                 self.recipients += portion.len();
-                if clock::monotonic().saturating_sub(begun) >= STEP {
+                if clock::monotonic_now().saturating_sub(begun) >= STEP {
                     break;
                 }
             }
@@ -91,7 +91,7 @@ impl Deliveries {
             }
             self.recipients = 0;
             connections.server.notifier.mark_delivered(&delivery);
-            if clock::monotonic().saturating_sub(begun) >= STEP {
+            if clock::monotonic_now().saturating_sub(begun) >= STEP {
                 return;
             }
         }
@@ -109,22 +109,22 @@ fn deliver_to(
     receivers: usize,
 ) {
     let protocol = connection.session.protocol();
-    if connection.session.is_lent() {
+    if connection.session.is_state_shared() {
         let held = &mut connection.held_messages;
         held.bytes += size_of::<PushContent>() + content.length();
         held.contents.push(content.clone());
         let hard = config.hot_settings().subscriber_output_limit().hard;
         if held.bytes as u64 > if hard > 0 { hard } else { MAX_UNSENT } {
-            report_output_limit(clients, connection, "messages");
+            report_output_limit_exceeded(clients, connection, "messages");
             connection.mark_for_close("output buffer limit");
         }
         return;
     }
-    if !content.is_wanted_by(connection.session.push_state(), protocol) {
+    if !content.should_deliver_to(connection.session.push_state(), protocol) {
         return;
     }
     if let PushContent::Invalidation(keys) = content
-        && connection.blocked_on == Some(Wait::Job)
+        && connection.blocked_on == Some(WaitCondition::Job)
     {
         return connection.held_invalidations.add(keys.clone());
     }
@@ -132,7 +132,7 @@ fn deliver_to(
     // Apply a fallback limit, because a tracking client that never reads has no configured one.
     let most = if hard > 0 { hard } else { MAX_UNSENT };
     if (connection.output.pending_bytes() + content.length()) as u64 > most {
-        report_output_limit(clients, connection, "messages");
+        report_output_limit_exceeded(clients, connection, "messages");
         return connection.mark_for_close("output buffer limit");
     }
     write(content, protocol, &mut connection.output, receivers);
@@ -141,14 +141,14 @@ fn deliver_to(
 /// Messages that are held while a transaction on another thread has borrowed the client's
 /// subscriptions.
 #[derive(Default)]
-pub(crate) struct HeldMessages {
+pub(crate) struct DeferredMessages {
     contents: Vec<PushContent>,
     pub bytes: usize,
 }
 
-pub(super) fn release_messages(connections: &mut Connections, token: usize) {
+pub(super) fn deliver_deferred_messages(connections: &mut Connections, token: usize) {
     for content in std::mem::take(&mut connections.slab[token].held_messages).contents {
-        connections.append(token, |server, it| {
+        connections.append_output(token, |server, it| {
             deliver_to(&server.clients, &server.config, it, &content, 1)
         });
     }
@@ -157,12 +157,12 @@ pub(super) fn release_messages(connections: &mut Connections, token: usize) {
 /// Invalidations that are held until a job's reply has been written. That reply may contain a stale
 /// value, which the client would cache forever if the invalidation arrived first.
 #[derive(Default)]
-pub(crate) struct HeldInvalidations {
+pub(crate) struct DeferredInvalidations {
     keys: Vec<Option<Arc<[u8]>>>,
     bytes: usize,
 }
 
-impl HeldInvalidations {
+impl DeferredInvalidations {
     fn add(&mut self, keys: Option<Arc<[u8]>>) {
         self.bytes += size_of_val(&keys) + keys.as_ref().map_or(0, |keys| keys.len());
         match self.bytes > MAX_HELD {
@@ -171,7 +171,7 @@ impl HeldInvalidations {
         }
     }
 
-    pub fn release(&mut self, protocol: Protocol, output: &mut OutputBuffer) {
+    pub fn flush(&mut self, protocol: Protocol, output: &mut OutputBuffer) {
         for keys in std::mem::take(self).keys {
             write(&PushContent::Invalidation(keys), protocol, output, 1);
         }
@@ -183,7 +183,7 @@ fn write(content: &PushContent, protocol: Protocol, output: &mut OutputBuffer, r
     let mut reply = Reply::new(output.buffer(), protocol);
     match content {
         PushContent::Message { kind, name, rest, .. } => {
-            reply.push(if *kind == SubscriptionKind::Pattern { 4 } else { 3 });
+            reply.push_header(if *kind == SubscriptionKind::Pattern { 4 } else { 3 });
             match kind {
                 SubscriptionKind::Channel => reply.bulk(b"message"),
                 SubscriptionKind::Shard => reply.bulk(b"smessage"),
@@ -196,9 +196,9 @@ fn write(content: &PushContent, protocol: Protocol, output: &mut OutputBuffer, r
         }
         PushContent::Invalidation(keys) => {
             match protocol {
-                Protocol::Three => reply.push(2),
+                Protocol::Three => reply.push_header(2),
                 Protocol::Two => {
-                    reply.array(3);
+                    reply.array_header(3);
                     reply.bulk(b"message");
                 }
             }
@@ -212,7 +212,7 @@ fn write(content: &PushContent, protocol: Protocol, output: &mut OutputBuffer, r
             }
         }
         PushContent::BrokenRedirection(client) => {
-            reply.push(2);
+            reply.push_header(2);
             reply.bulk(b"tracking-redir-broken");
             reply.integer(client.0 as i64);
         }

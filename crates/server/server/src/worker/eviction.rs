@@ -20,7 +20,7 @@ use super::connections::Connections;
 impl Connections {
     /// Updates a connection's memory accounting, and evicts clients if the total has grown beyond
     /// the limit.
-    pub(super) fn update_memory(&mut self, token: usize) {
+    pub(super) fn update_memory_usage(&mut self, token: usize) {
         let connection = &mut self.slab[token];
         let memory = connection.memory_usage();
         let counted = std::mem::replace(&mut connection.counted, memory);
@@ -34,12 +34,12 @@ impl Connections {
         }
         self.server.data.client_memory().update_usage(counted, memory);
         if memory > counted {
-            self.evict();
+            self.evict_clients();
         }
     }
 
     /// Disconnects the clients with the largest buffers while the total exceeds the limit.
-    pub(super) fn evict(&mut self) {
+    pub(super) fn evict_clients(&mut self) {
         let limit = self.server.config.hot_settings().max_client_memory();
         let limit = self.server.data.client_memory().budget(limit).limit;
         let total = self.server.data.client_memory().total_bytes();
@@ -57,7 +57,7 @@ impl Connections {
             if victim.worker_index() != self.number {
                 self.server.workers.all()[victim.worker_index()]
                     .send(WorkerMessage::Kill(victim.id()));
-            } else if let Some(token) = self.token_of(victim.id()) {
+            } else if let Some(token) = self.client_token(victim.id()) {
                 self.free_killed_connection(token);
             }
         }
@@ -67,7 +67,7 @@ impl Connections {
     pub(super) fn free_killed_connection(&mut self, token: usize) {
         self.slab[token].discard_and_close();
         // The total shrinks, so this evicts no other client.
-        self.update_memory(token);
+        self.update_memory_usage(token);
         self.mark_ready(token);
     }
 }

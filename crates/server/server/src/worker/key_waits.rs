@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use aryavarth_base::clock;
 use aryavarth_connections::clients::{ClientId, UnblockReply};
-use aryavarth_connections::net::handle::JobDone;
+use aryavarth_connections::net::handle::JobCompletion;
 use aryavarth_connections::session::key_wait::BlockedOnKeys;
 use aryavarth_keyspace::RequestOrigin;
 use aryavarth_resp::{Command as Request, Reply};
 use aryavarth_write_path::QueueId;
 
 use super::{STEP, Worker};
-use crate::dispatch::{Wait, has_lost_shard};
+use crate::dispatch::{WaitCondition, has_lost_shard_leadership};
 use crate::run::RequestExecutor;
 
 const UNBLOCKED: &str = "UNBLOCKED client unblocked via CLIENT UNBLOCK";
@@ -28,7 +28,7 @@ impl Worker {
     pub(super) fn expire_key_waits(&mut self, now: Duration) {
         while let Some((moment, token)) = self.connections.key_deadlines.first().copied()
             && moment <= now
-            && clock::monotonic().saturating_sub(now) < STEP
+            && clock::monotonic_now().saturating_sub(now) < STEP
         {
             self.connections.key_deadlines.pop_first();
             let Some(connection) = self.connections.slab.get(token) else { continue };
@@ -50,11 +50,11 @@ impl Worker {
     ///
     /// This only checks the write queues on which this worker has blocked clients, so its cost does
     /// not grow with the number of shards.
-    pub(super) fn check_awaited_queues(&mut self) {
+    pub(super) fn recheck_blocked_clients(&mut self) {
         let waits = self.connections.slab.iter().filter_map(|(_, it)| it.session.key_wait());
         let queues: BTreeSet<QueueId> = waits.map(|wait| wait.queue_id).collect();
         for queue_id in queues {
-            if self.server.data.has_due_waiters(queue_id) {
+            if self.server.data.has_waiters_to_wake(queue_id) {
                 self.serve_waiters(queue_id);
             }
         }
@@ -62,7 +62,7 @@ impl Worker {
 
     /// Replies to a blocked client that has been unblocked, for example by `CLIENT UNBLOCK`.
     pub(super) fn unblock(&mut self, client: ClientId, reply: UnblockReply) {
-        let Some(token) = self.connections.token_of(client) else { return };
+        let Some(token) = self.connections.client_token(client) else { return };
         match reply {
             UnblockReply::Timeout => self.answer_key_wait(token, |reply| reply.null_array()),
             UnblockReply::Error => self.answer_key_wait(token, |reply| reply.error(UNBLOCKED)),
@@ -78,12 +78,13 @@ impl Worker {
 
     /// Cancels waits that can no longer complete, because the shard has a new leader or a forwarded
     /// client has disconnected.
-    pub(super) fn check_key_waits(&mut self) {
+    pub(super) fn cancel_stale_key_waits(&mut self) {
         if self.server.cluster.is_none() {
             return;
         }
         let waiting = self.connections.slab.iter();
-        let waiting = waiting.filter(|(_, it)| matches!(it.blocked_on, Some(Wait::Keys(_))));
+        let waiting =
+            waiting.filter(|(_, it)| matches!(it.blocked_on, Some(WaitCondition::Keys(_))));
         let tokens: Vec<usize> = waiting.map(|(token, _)| token).collect();
         for token in tokens {
             let connection = &mut self.connections.slab[token];
@@ -93,8 +94,9 @@ impl Worker {
                 continue;
             }
             let key_wait = connection.session.key_wait();
-            let is_lost = key_wait
-                .is_some_and(|wait| has_lost_shard(self.server.cluster.as_deref(), wait.needed));
+            let is_lost = key_wait.is_some_and(|wait| {
+                has_lost_shard_leadership(self.server.cluster.as_deref(), wait.needed)
+            });
             if is_lost && connection.client().unblock() {
                 self.evaluate_again(token);
             }
@@ -104,11 +106,11 @@ impl Worker {
     /// Re-evaluates a blocked command as if the client had just sent it. If the shard has a new
     /// leader, the command is redirected or forwarded.
     fn evaluate_again(&mut self, token: usize) {
-        let Some(BlockedOnKeys { waiter, .. }) = self.connections.end_key_wait(token) else {
+        let Some(BlockedOnKeys { waiter, .. }) = self.connections.cancel_key_wait(token) else {
             return;
         };
         let connection = &mut self.connections.slab[token];
-        let mut input = waiter.request.args().iter().collect::<Request>().packed();
+        let mut input = waiter.request.args().iter().collect::<Request>().to_resp_bytes();
         input.append(&mut connection.input);
         connection.input = input;
         self.connections.resume(token);
@@ -123,19 +125,19 @@ impl Worker {
             &self.cold_reads,
             &self.touched,
         );
-        let waiters = turn.access.queue(queue_id).waiters();
-        let may_delay_writers = waiters.are_interrupted();
-        waiters.resume();
+        let waiters = turn.access.lock_queue(queue_id).waiters();
+        let may_delay_writers = waiters.is_serving_paused();
+        waiters.resume_serving();
         turn.serve_waiters();
         drop(turn);
         if may_delay_writers {
-            self.server.data.announce_lock_change();
+            self.server.data.notify_lock_waiters();
         }
     }
 
     /// Unblocks a connection and sends it the reply produced by `write`.
     fn answer_key_wait(&mut self, token: usize, write: impl FnOnce(&mut Reply<'_>)) {
-        if self.connections.end_key_wait(token).is_none() {
+        if self.connections.cancel_key_wait(token).is_none() {
             return;
         }
         let connection = &self.connections.slab[token];
@@ -145,6 +147,6 @@ impl Worker {
         let depends = None;
         let unfinished = None;
         let may_retry = false;
-        self.finish_job(JobDone { client, reply, depends, unfinished, may_retry });
+        self.finish_job(JobCompletion { client, reply, depends, unfinished, may_retry });
     }
 }

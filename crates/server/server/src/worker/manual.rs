@@ -14,7 +14,7 @@ use mio::Events;
 use mio::net::UnixStream as Watched;
 
 use super::{Worker, prepare_workers};
-use crate::dispatch::Wait;
+use crate::dispatch::WaitCondition;
 use crate::error::{Error, Result};
 use crate::server::Server;
 
@@ -25,7 +25,7 @@ const WAIT: Duration = Duration::from_millis(1);
 
 /// The reason why a connection has no work to do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum IdleState {
+pub(crate) enum IdleReason {
     /// The connection is waiting for more input.
     Listening,
     /// The connection is waiting for a deadline, a key, or eviction.
@@ -61,7 +61,7 @@ impl ManualWorker {
     ///
     /// # Panics
     /// Panics if the worker does not become idle.
-    pub(crate) fn send(&mut self, mut bytes: &[u8]) -> IdleState {
+    pub(crate) fn send(&mut self, mut bytes: &[u8]) -> IdleReason {
         loop {
             match self.peer.write(bytes) {
                 Ok(sent) => bytes = &bytes[sent..],
@@ -70,7 +70,7 @@ impl ManualWorker {
                 Err(_) => bytes = &[],
             }
             let idle_state = self.complete();
-            if bytes.is_empty() || idle_state != IdleState::Listening {
+            if bytes.is_empty() || idle_state != IdleReason::Listening {
                 return idle_state;
             }
         }
@@ -94,15 +94,15 @@ impl ManualWorker {
     ///
     /// # Panics
     /// Panics if the worker does not become idle.
-    pub(crate) fn finish(mut self) -> (Vec<u8>, IdleState) {
+    pub(crate) fn finish(mut self) -> (Vec<u8>, IdleReason) {
         // The shutdown call fails if the server has already closed the connection.
         let _ = self.peer.shutdown(Shutdown::Write);
         let idle_state = self.complete();
         (std::mem::take(&mut self.output), idle_state)
     }
 
-    fn complete(&mut self) -> IdleState {
-        let begun = clock::monotonic();
+    fn complete(&mut self) -> IdleReason {
+        let begun = clock::monotonic_now();
         let mut wait = Duration::ZERO;
         // Run an extra round even if the worker looks idle, because an event may still be pending.
         for looks in 0.. {
@@ -113,7 +113,7 @@ impl ManualWorker {
                 None if self.worker.connections.ready.is_empty() => wait = WAIT,
                 None => wait = Duration::ZERO,
             }
-            assert!(clock::monotonic().saturating_sub(begun) < TIMEOUT, "the connection hangs");
+            assert!(clock::monotonic_now().saturating_sub(begun) < TIMEOUT, "the connection hangs");
         }
         unreachable!("it returns or hangs")
     }
@@ -134,23 +134,26 @@ impl ManualWorker {
     }
 
     /// Returns why the connection is idle, or `None` if it still has work to do.
-    fn idle_state(&self) -> Option<IdleState> {
+    fn idle_state(&self) -> Option<IdleReason> {
         let Some((_, connection)) = self.worker.connections.slab.iter().next() else {
-            return Some(IdleState::Closed);
+            return Some(IdleReason::Closed);
         };
         let is_idle =
             !connection.listed && !connection.awaits && connection.output.pending_bytes() == 0;
         match connection.blocked_on {
-            None if is_idle => Some(IdleState::Listening),
+            None if is_idle => Some(IdleReason::Listening),
             // All jobs have finished by now, so the client must be waiting for replicas.
-            Some(Wait::Job) if is_idle && self.worker.server.primary.upkeep.lock().is_some() => {
-                Some(IdleState::Blocked)
-            }
-            Some(Wait::Until(_) | Wait::Pause(_) | Wait::Keys(_) | Wait::Eviction { .. })
-                if is_idle =>
+            Some(WaitCondition::Job)
+                if is_idle && self.worker.server.primary.upkeep.lock().is_some() =>
             {
-                Some(IdleState::Blocked)
+                Some(IdleReason::Blocked)
             }
+            Some(
+                WaitCondition::Until(_)
+                | WaitCondition::Pause(_)
+                | WaitCondition::Keys(_)
+                | WaitCondition::Eviction { .. },
+            ) if is_idle => Some(IdleReason::Blocked),
             _ => None,
         }
     }

@@ -5,21 +5,21 @@ use std::sync::atomic::Ordering;
 
 use aryavarth_base::clock;
 use aryavarth_connections::clients::{ConnectionOrigin, UnblockReply};
-use aryavarth_connections::net::handle::{JobDone, WorkerMessage};
+use aryavarth_connections::net::handle::{JobCompletion, WorkerMessage};
 use aryavarth_connections::net::socket::Socket;
 use aryavarth_connections::stats::{PendingCommandStats, TimedRequest};
 use aryavarth_keyspace::error::WRONG_LENGTH;
-use aryavarth_resp::{ErrorKind, Reply, is_one_reply};
+use aryavarth_resp::{ErrorKind, Reply, is_single_reply};
 
-use super::deliver::release_messages;
+use super::deliver::deliver_deferred_messages;
 use super::{STEP, Worker};
-use crate::dispatch::Wait;
-use crate::proxy::{AcceptedCall, watch};
+use crate::dispatch::WaitCondition;
+use crate::proxy::{IncomingPeerCall, watch};
 
 impl Worker {
     /// Handles messages from other threads for about one [`STEP`].
     pub(super) fn handle_messages(&mut self) {
-        let begun = clock::monotonic();
+        let begun = clock::monotonic_now();
         while let Some(message) = self.inbox.pop_front() {
             let connections = &mut self.connections;
             match message {
@@ -39,9 +39,9 @@ impl Worker {
                     database,
                     state,
                 } => {
-                    let Some(call) = AcceptedCall::accept(&self.server.parked_watches, state)
+                    let Some(call) = IncomingPeerCall::accept(&self.server.parked_watches, state)
                     else {
-                        requests.reject_with_error(watch::LOST);
+                        requests.reject_with_error(watch::WATCH_LOST_REPLY);
                         continue;
                     };
                     connections.handle.connection_count().fetch_add(1, Ordering::Relaxed);
@@ -52,40 +52,40 @@ impl Worker {
                         connections.slab[token]
                             .session
                             .configure_for_peer(login, protocol, database);
-                        call.prepare(&mut connections.slab[token].session);
+                        call.configure_session(&mut connections.slab[token].session);
                     }
                 }
                 WorkerMessage::Tunnel(tunnel, session) => {
-                    connections.adopt_tunnel(tunnel, &session)
+                    connections.accept_tunnel(tunnel, &session)
                 }
                 WorkerMessage::TunnelsReady(clients) => {
                     clients.into_iter().for_each(|client| connections.handle_tunnel_ready(client));
                 }
                 WorkerMessage::Done(done) => self.finish_job(done),
                 WorkerMessage::Fetched(clients) => {
-                    clients.into_iter().for_each(|client| connections.retry(client));
+                    clients.into_iter().for_each(|client| connections.retry_request(client));
                 }
                 WorkerMessage::Unblock(client, reply) => self.unblock(client, reply),
                 WorkerMessage::ServeWaiters(queue_id) => self.serve_waiters(queue_id),
                 WorkerMessage::Refill(client) => {
-                    if let Some(token) = connections.token_of(client) {
+                    if let Some(token) = connections.client_token(client) {
                         connections.mark_ready(token);
                     }
                 }
                 WorkerMessage::Kill(client) => {
-                    if let Some(token) = connections.token_of(client) {
+                    if let Some(token) = connections.client_token(client) {
                         connections.mark_for_close(token, "killed");
                     }
                 }
                 WorkerMessage::CheckLogins => {
-                    connections.close_revoked();
+                    connections.close_revoked_connections();
                     self.subscription_check.begin(connections);
                 }
                 WorkerMessage::Deliver(deliveries) => self.deliveries.queue.extend(deliveries),
                 WorkerMessage::Resume => self.acceptor.accept_all(connections),
                 WorkerMessage::Stop => self.stop(),
             }
-            if clock::monotonic().saturating_sub(begun) >= STEP {
+            if clock::monotonic_now().saturating_sub(begun) >= STEP {
                 break;
             }
         }
@@ -93,11 +93,11 @@ impl Worker {
     }
 
     /// Records the statistics of a command whose job has ended, and appends its reply.
-    pub(super) fn finish_job(&mut self, mut done: JobDone) {
+    pub(super) fn finish_job(&mut self, mut done: JobCompletion) {
         if let Some(PendingCommandStats { command, began, awaited, outcome, slow }) =
             done.unfinished
         {
-            let now = clock::monotonic();
+            let now = clock::monotonic_now();
             let took = now.saturating_sub(began);
             let stats = self.server.stats.worker(self.number);
             stats.record_call(command, took, outcome);
@@ -106,21 +106,21 @@ impl Worker {
             }
             self.server.diagnostics.record_duration(took, || slow);
         }
-        let Some(token) = self.connections.token_of(done.client) else { return };
-        self.connections.forget_key_wait(token);
+        let Some(token) = self.connections.client_token(done.client) else { return };
+        self.connections.take_key_wait(token);
         let connection = &mut self.connections.slab[token];
         connection.client().end_replica_wait();
         // A transaction's replies have already been validated individually.
-        let is_transaction = connection.session.end_loan();
+        let is_transaction = connection.session.reclaim_shared_state();
         // Check the flag directly, because a job cancelled by a kill may finish before the kill
         // message arrives.
         if connection.client().flags().killed.load(Ordering::Relaxed) {
             return self.connections.mark_for_close(token, "killed");
         }
         if let Some(TimedRequest { kind, read_at }) = connection.session.end_forwarding() {
-            let wait = clock::monotonic().saturating_sub(read_at);
+            let wait = clock::monotonic_now().saturating_sub(read_at);
             self.server.stats.worker(self.number).record_reply_latency(kind, wait, 1);
-        } else if !is_transaction && !done.reply.is_empty() && !is_one_reply(&done.reply) {
+        } else if !is_transaction && !done.reply.is_empty() && !is_single_reply(&done.reply) {
             // Handle a job's malformed reply in the same way as one produced on the worker.
             // Forwarded replies need no check, because the node that produced them has validated
             // them.
@@ -133,8 +133,8 @@ impl Worker {
             let protocol = connection.session.protocol();
             Reply::new(&mut done.reply, protocol).error(&WRONG_LENGTH.to_string());
         }
-        if connection.blocked_on == Some(Wait::Leader)
-            && ErrorKind::of_reply(&done.reply) == Some(ErrorKind::OutcomeUnknown)
+        if connection.blocked_on == Some(WaitCondition::Leader)
+            && ErrorKind::from_reply(&done.reply) == Some(ErrorKind::OutcomeUnknown)
         {
             // Close the connection instead of replying, because queue consumers reconnect after
             // losing a server but may exit on an error.
@@ -159,12 +159,12 @@ impl Worker {
             connection.output.finish_reply(start, done.depends);
         }
         self.connections.resume(token);
-        release_messages(&mut self.connections, token);
+        deliver_deferred_messages(&mut self.connections, token);
     }
 
     /// Stops accepting connections. Existing ones are closed after their last reply.
     fn stop(&mut self) {
-        self.connections.stopping = Some(clock::monotonic());
+        self.connections.stopping = Some(clock::monotonic_now());
         self.acceptor.stop(self.connections.poll.registry());
         let tokens: Vec<usize> = self.connections.slab.iter().map(|(token, _)| token).collect();
         for token in tokens {

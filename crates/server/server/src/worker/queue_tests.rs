@@ -16,14 +16,14 @@ use aryavarth_node::StartupMode;
 use aryavarth_settings::{Config, ConfigSources};
 use aryavarth_topology::ShardId;
 use aryavarth_write_path::{
-    BatchError, BatchNumber, Locked, Log, ProposalStatus, ProposedBatch, QueueId, QueueIds,
+    BatchError, BatchNumber, LockedKeySet, Log, ProposalStatus, ProposedBatch, QueueId, QueueIds,
     QueueRouting, WriteQueues,
 };
 
 use crate::server::Server;
 use crate::startup::build_server;
 use crate::tls::{self, Tls};
-use crate::worker::{IdleState, ManualWorker};
+use crate::worker::{IdleReason, ManualWorker};
 
 /// How long a batch stays in flight.
 const COMPLETION_DELAY: Duration = Duration::from_millis(2);
@@ -100,7 +100,7 @@ fn answers(lines: &[&str]) -> Vec<String> {
     );
     let mut connection = ManualWorker::new(&server).unwrap();
     let script: String = lines.iter().map(|line| format!("{line}\r\n")).collect();
-    assert_eq!(connection.send(script.as_bytes()), IdleState::Listening);
+    assert_eq!(connection.send(script.as_bytes()), IdleReason::Listening);
     let (output, _) = connection.finish();
     ground.end();
     assert!(server.data.queue_ids().all(|queue_id| server.data.is_queue_idle(queue_id)));
@@ -129,13 +129,13 @@ fn a_write_that_waits_for_its_log_is_slow() {
         server.data.store_for_tests().clone(),
         server.data.queues_for_tests().clone(),
     );
-    assert_eq!(connection.send(b"GET 0\r\n"), IdleState::Listening);
+    assert_eq!(connection.send(b"GET 0\r\n"), IdleReason::Listening);
     ground.end();
     let writes = server.stats.reply_latencies(TimedRequestKind::Write);
     let reads = server.stats.reply_latencies(TimedRequestKind::Read);
     assert_eq!((writes.count(), reads.count()), (1, 1));
     assert!(u128::from(writes.sum()) >= wait.as_nanos(), "{} ns", writes.sum());
-    let slow = server.diagnostics.slow_log().newest(10);
+    let slow = server.diagnostics.slow_log().latest_entries(10);
     let write = slow.iter().find(|command| command.args.args().matches_keyword(0, "SET")).unwrap();
     assert!(write.took >= wait, "{write:?}");
 }
@@ -184,13 +184,13 @@ fn only_commands_that_write_a_locked_key_wait() {
     let push = format!("RPUSH 1{}\r\n", " item".repeat(1_000));
     (0..20).for_each(|_| _ = connection.send(push.as_bytes()));
     let lock = || {
-        let queue_ids = QueueIds::only(server.data.queue_of(b"1"));
-        WriteLock::acquire(&server.data, queue_ids, Locked::keys([&b"1"[..]])).unwrap()
+        let queue_ids = QueueIds::single(server.data.queue_for_key(b"1"));
+        WriteLock::acquire(&server.data, queue_ids, LockedKeySet::from_keys([&b"1"[..]])).unwrap()
     };
     let held = lock();
     let free = ["SET 3 a", "LRANGE 1 0 -1", "WATCH 1", "MULTI", "LLEN 1", "INCR 5", "EXEC"];
     for line in free.into_iter().chain(["EVAL return(redis.call([[LLEN]],1)) 1 3"]) {
-        assert_eq!(connection.send(format!("{line}\r\n").as_bytes()), IdleState::Listening);
+        assert_eq!(connection.send(format!("{line}\r\n").as_bytes()), IdleReason::Listening);
     }
     assert!(connection.take_output().ends_with(b"*2\r\n:20000\r\n:1\r\n:20000\r\n"));
     drop(held);
@@ -206,7 +206,7 @@ fn only_commands_that_write_a_locked_key_wait() {
         std::thread::sleep(COMPLETION_DELAY * 5);
         assert_eq!(connection.take_output(), queued.as_bytes(), "{lines}");
         drop(held);
-        assert_eq!(connection.send(b""), IdleState::Listening);
+        assert_eq!(connection.send(b""), IdleReason::Listening);
         let reply = connection.take_output();
         assert!(reply.first().is_some_and(|first| *first != b'-'), "{lines}");
     }

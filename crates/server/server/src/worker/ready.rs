@@ -93,7 +93,7 @@ impl ReadyQueue {
     }
 
     /// Takes all connections in the order in which to serve them.
-    pub fn take(&mut self) -> Vec<usize> {
+    pub fn take_all(&mut self) -> Vec<usize> {
         let mut tokens = std::mem::take(&mut self.tokens);
         let left = std::mem::take(&mut self.left);
         if left > 0 && left < tokens.len() {
@@ -118,7 +118,7 @@ impl ReadyQueue {
         self.left = self.tokens.len();
     }
 
-    /// Reuses the allocation of a vector that was [taken](ReadyQueue::take) from this queue.
+    /// Reuses the allocation of a vector that was [taken](ReadyQueue::take_all) from this queue.
     pub fn recycle_buffer(&mut self, mut taken: Vec<usize>) {
         if self.tokens.is_empty() {
             taken.clear();
@@ -148,18 +148,18 @@ mod tests {
     fn new_connections_are_served_between_those_that_were_left() {
         let mut ready = ReadyQueue::default();
         (0..20).for_each(|token| ready.push(token));
-        let mut first = ready.take();
+        let mut first = ready.take_all();
         assert_eq!(first, Vec::from_iter(0..20));
         // Connection 1 has more requests than the worker evaluates at once.
         ready.push(1);
         ready.requeue_unserved(first.split_off(8));
         [100, 101].into_iter().for_each(|token| ready.push(token));
-        let second = ready.take();
+        let second = ready.take_all();
         assert_eq!(second, [100, 8, 9, 10, 11, 101, 12, 13, 14, 15, 16, 17, 18, 19, 1]);
         assert!(ready.is_empty());
         // Now there are more new connections than groups of leftover ones.
         ready.requeue_unserved(vec![1, 2, 3, 4, 5]);
         (10..14).for_each(|token| ready.push(token));
-        assert_eq!(ready.take(), [10, 1, 2, 3, 4, 11, 5, 12, 13]);
+        assert_eq!(ready.take_all(), [10, 1, 2, 3, 4, 11, 5, 12, 13]);
     }
 }

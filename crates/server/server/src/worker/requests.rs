@@ -6,7 +6,7 @@ use aryavarth_settings::LiveConfig;
 
 use super::connection::Connection;
 use crate::command::registry;
-use crate::dispatch::{ConnectionFlow, Wait, fetch};
+use crate::dispatch::{ConnectionAction, WaitCondition, fetch};
 use crate::jobs::PendingFetches;
 use crate::run::RequestExecutor;
 
@@ -52,7 +52,7 @@ pub(super) fn evaluate(
     connection.is_behind = true;
     while used < bytes.len() {
         if connection.output.queued_bytes() > pause_above {
-            connection.blocked_on = Some(Wait::Output);
+            connection.blocked_on = Some(WaitCondition::Output);
             return used;
         }
         let limits = server.request_limits(&connection.session);
@@ -69,11 +69,11 @@ pub(super) fn evaluate(
         for number in 0..ahead.len() {
             let args = ahead.args(number, rest);
             let flow = turn.evaluate(&mut connection.session, &mut connection.output, args);
-            if !matches!(flow, ConnectionFlow::Retry(_)) {
+            if !matches!(flow, ConnectionAction::Retry(_)) {
                 used += ahead.request_length(number);
             }
-            if let ConnectionFlow::Retry(wait) | ConnectionFlow::Blocked(wait) = flow {
-                if wait == Wait::Disk {
+            if let ConnectionAction::Retry(wait) | ConnectionAction::Blocked(wait) = flow {
+                if wait == WaitCondition::Disk {
                     let next = (number + 1..ahead.len()).map(|number| ahead.args(number, rest));
                     fetch::prefetch_pipeline(turn.access.reader(), next);
                     fetches.add(
@@ -83,7 +83,8 @@ pub(super) fn evaluate(
                 }
                 connection.postponed_job = turn.postponed_job.take();
                 // Once the fetch is queued, the connection waits for it like for any other job.
-                connection.blocked_on = Some(if wait == Wait::Disk { Wait::Job } else { wait });
+                connection.blocked_on =
+                    Some(if wait == WaitCondition::Disk { WaitCondition::Job } else { wait });
                 connection.decoder.restart();
                 return used;
             }
@@ -91,7 +92,7 @@ pub(super) fn evaluate(
                 return bytes.len();
             }
             if connection.output.queued_bytes() > pause_above {
-                connection.blocked_on = Some(Wait::Output);
+                connection.blocked_on = Some(WaitCondition::Output);
                 connection.decoder.restart();
                 return used;
             }

@@ -8,13 +8,13 @@ use aryavarth_connections::session::Session;
 use aryavarth_keyspace::RequestOrigin;
 
 use super::connections::Connections;
-use crate::cluster_wide::revocation::{has_deleted_own_user, is_revoked};
+use crate::cluster_wide::revocation::{has_deleted_own_user, is_login_revoked};
 use crate::command::registry;
-use crate::dispatch::Wait;
+use crate::dispatch::WaitCondition;
 use crate::jobs::{JobClass, JobDescription};
 
 impl Connections {
-    pub(super) fn close_revoked(&mut self) {
+    pub(super) fn close_revoked_connections(&mut self) {
         let tokens: Vec<usize> = self.slab.iter().map(|(token, _)| token).collect();
         for token in tokens {
             let connection = &mut self.slab[token];
@@ -28,7 +28,7 @@ impl Connections {
             }
             let acl = &self.server.acl;
             let replicated = self.server.replicated.as_ref();
-            let awaits_reply = connection.blocked_on == Some(Wait::Job);
+            let awaits_reply = connection.blocked_on == Some(WaitCondition::Job);
             let job =
                 awaits_reply.then(|| self.server.jobs.describe_client_job(session.client().id()));
             // Check the job's permissions first, because refreshing the user discards the ACL rules
@@ -39,7 +39,12 @@ impl Connections {
             // all other senders.
             let must_end = session.refresh_user(acl).is_none()
                 || session.request_origin() == RequestOrigin::Client
-                    && is_revoked(acl, replicated, session.client(), &mut session.login().clone());
+                    && is_login_revoked(
+                        acl,
+                        replicated,
+                        session.client(),
+                        &mut session.current_login().clone(),
+                    );
             if must_end && awaits_reply && has_deleted_own_user(session.client()) {
                 session.close();
             } else if must_end || is_job_lost || has_lost_stream(session) {
@@ -58,9 +63,9 @@ pub(super) fn is_job_permission_revoked(
 ) -> bool {
     // The session still holds the rules under which the job was admitted, or more permissive ones.
     let admitted = session.user();
-    let mut login = session.login().clone();
+    let mut login = session.current_login().clone();
     let is_kept = |user: &Arc<User>| {
-        Arc::ptr_eq(user, admitted) || user.retains_permissions_of(admitted, job.command)
+        Arc::ptr_eq(user, admitted) || user.covers_command_permissions(admitted, job.command)
     };
     job.class != JobClass::Administration
         && !session.request_origin().is_trusted()
@@ -73,7 +78,7 @@ fn has_lost_stream(session: &Session) -> bool {
     let may_run_any = |special: SpecialCommand| {
         registry::all().filter(|command| command.special == special).any(|command| {
             let words = [command.full_name];
-            session.user().permits(command, &words[..], session.database()).is_ok()
+            session.user().check_permissions(command, &words[..], session.database()).is_ok()
         })
     };
     session.client().is_monitor() && !may_run_any(SpecialCommand::Monitor)

@@ -12,7 +12,7 @@ use mio::Poll;
 use tokio::sync::Notify;
 
 use super::Worker;
-use crate::dispatch::Wait;
+use crate::dispatch::WaitCondition;
 use crate::server::Server;
 
 /// One in this many rounds starts late, to simulate the thread being descheduled.
@@ -21,7 +21,7 @@ const LATE: u64 = 4;
 const LATER: u64 = 3;
 
 /// Starts the only worker of `server`, on the current machine. Returns its waker.
-pub(crate) fn serve_simulated(server: &Arc<Server>, host: &Host) -> io::Result<Arc<Notify>> {
+pub(crate) fn start_simulated_worker(server: &Arc<Server>, host: &Host) -> io::Result<Arc<Notify>> {
     let waker = Arc::new(Notify::new());
     let handle = Arc::new(WorkerHandle::new(Waker::Task(Arc::clone(&waker))));
     server.workers.set(vec![Arc::clone(&handle)]);
@@ -45,9 +45,9 @@ impl Worker {
             match self.timeout() {
                 Duration::ZERO => tokio::task::yield_now().await,
                 // Start the next round when the worker is woken or the timeout expires.
-                wait => {
-                    drop(tokio::time::timeout(host.to_true_duration(wait), waker.notified()).await)
-                }
+                wait => drop(
+                    tokio::time::timeout(host.to_global_duration(wait), waker.notified()).await,
+                ),
             }
         }
     }
@@ -61,7 +61,10 @@ impl Worker {
             {
                 connection.readable = true;
                 // A command must not stay blocked after its client has disconnected.
-                let waits = matches!(connection.blocked_on, Some(Wait::Keys(_) | Wait::Leader));
+                let waits = matches!(
+                    connection.blocked_on,
+                    Some(WaitCondition::Keys(_) | WaitCondition::Leader)
+                );
                 connection.peer_closed |= waits && wire.is_client_disconnected();
                 readable.push(token);
             }

@@ -8,14 +8,14 @@ use aryavarth_acl::AclStore;
 use aryavarth_base::clock;
 use aryavarth_connections::clients::{Subscription, SubscriptionKind};
 use aryavarth_connections::notify::Notifier;
-use aryavarth_node::ServingAuthority;
+use aryavarth_node::ServingStatus;
 use aryavarth_resp::Reply;
 use aryavarth_topology::Slot;
 
 use super::STEP;
 use super::connection::Connection;
 use super::connections::Connections;
-use crate::command::pubsub::write_confirmation;
+use crate::command::pubsub::write_subscription_reply;
 use crate::server::Server;
 
 /// Maximum number of subscriptions checked between two clock reads.
@@ -68,13 +68,13 @@ impl SubscriptionCheck {
         if self.is_finished() {
             return;
         }
-        let begun = clock::monotonic();
+        let begun = clock::monotonic_now();
         while let Some(token) = self.tokens.last().copied() {
             self.last = self.check_some(connections, token);
             if self.last.is_none() {
                 self.tokens.pop();
             }
-            if clock::monotonic().saturating_sub(begun) >= STEP {
+            if clock::monotonic_now().saturating_sub(begun) >= STEP {
                 return;
             }
         }
@@ -93,8 +93,9 @@ impl SubscriptionCheck {
         }
         for (kind, name) in &next {
             if *kind == SubscriptionKind::Shard && is_led_elsewhere(&connections.server, name) {
-                connections
-                    .append(token, |server, it| end_moved_subscription(&server.notifier, it, name));
+                connections.append_output(token, |server, it| {
+                    end_moved_subscription(&server.notifier, it, name)
+                });
             }
         }
         if next.len() < AT_ONCE { None } else { next.pop() }
@@ -107,7 +108,7 @@ fn end_moved_subscription(notifier: &Notifier, connection: &mut Connection, name
     let session = &mut connection.session;
     let left = notifier.unsubscribe(session, SubscriptionKind::Shard, name);
     let mut reply = Reply::new(connection.output.buffer(), session.protocol());
-    write_confirmation(&mut reply, "sunsubscribe", Some(name), left);
+    write_subscription_reply(&mut reply, "sunsubscribe", Some(name), left);
 }
 
 /// Returns whether the user is still permitted to have these subscriptions.
@@ -130,7 +131,7 @@ fn is_led_elsewhere(server: &Server, channel: &[u8]) -> bool {
     };
     let Some(shard) = cluster.shards.slots().shard_of(Slot::for_key(channel)) else { return false };
     matches!(
-        cluster.shards.get(shard).authority(),
-        ServingAuthority::Elsewhere(_) | ServingAuthority::Absent
+        cluster.shards.get(shard).serving_status(),
+        ServingStatus::Elsewhere(_) | ServingStatus::Absent
     )
 }

@@ -32,7 +32,7 @@ fn a_connection_arriving_during_shutdown_is_not_accepted() {
     let server = server();
     let (poll, handle) = prepare_workers(&server.workers, 1).unwrap().remove(0);
     let any = "127.0.0.1:0".parse().unwrap();
-    let listener = Listener::tcp(any, 8, Encryption::None).unwrap();
+    let listener = Listener::bind_tcp(any, 8, Encryption::None).unwrap();
     let address = listener.address().unwrap();
     let mut worker = Worker::new(0, server, poll, Arc::clone(&handle), vec![listener]).unwrap();
 
@@ -57,9 +57,9 @@ fn a_slow_reader_is_disconnected_only_when_it_stops_reading() {
     let mut is_closed_at = |now| {
         connections.slab[0].writable = true;
         while connections.slab[0].writable {
-            connections.send(0, now);
+            connections.send_replies(0, now);
         }
-        connections.slab[0].blocked_on = Some(Wait::Output);
+        connections.slab[0].blocked_on = Some(WaitCondition::Output);
         connections.enforce_limits(now);
         connections.slab[0].ended
     };
@@ -93,7 +93,7 @@ fn most_of_a_long_reply_is_sent_in_the_turn_of_its_connection() {
     worker.connections.slab[0].output.append(vec![b'x'; 8 << 20]);
     worker.connections.slab[0].output.finish_reply(0, None);
 
-    worker.connections.send(0, Duration::ZERO);
+    worker.connections.send_replies(0, Duration::ZERO);
     assert_eq!(received(), EARLY_SEND_THRESHOLD);
     assert_eq!(worker.serve_some(SchedulingClass::Heavy, Duration::ZERO), [0]);
     assert!(received() > EARLY_SEND_THRESHOLD);
@@ -111,7 +111,7 @@ fn a_long_message_takes_its_receiver_out_of_the_queue_of_short_turns() {
     worker.serve_some(SchedulingClass::Heavy, Duration::ZERO);
     for (bytes, weight) in [(100, SchedulingClass::Light), (8 << 20, SchedulingClass::Heavy)] {
         worker.connections.slab[0].recent_turns.add(Duration::ZERO);
-        worker.connections.append(0, |_, it| it.output.append(vec![b'x'; bytes]));
+        worker.connections.append_output(0, |_, it| it.output.append(vec![b'x'; bytes]));
         worker.connections.mark_ready(0);
         assert_eq!(worker.serve_some(weight, Duration::ZERO), [0]);
     }
@@ -165,5 +165,5 @@ fn a_message_to_a_connection_that_has_ended_is_dropped() {
     let server = server();
     let (poll, handle) = prepare_workers(&server.workers, 1).unwrap().remove(0);
     let mut worker = Worker::new(0, server, poll, handle, Vec::new()).unwrap();
-    worker.connections.append(3, |_, _| unreachable!("there is no such connection"));
+    worker.connections.append_output(3, |_, _| unreachable!("there is no such connection"));
 }

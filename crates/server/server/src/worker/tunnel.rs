@@ -4,7 +4,7 @@
 use aryavarth_connections::net::tunnel::Tunnel;
 
 use super::connection::{Connection, ReadOutcome};
-use crate::dispatch::Wait;
+use crate::dispatch::WaitCondition;
 
 impl Connection {
     /// Sends the client's bytes to the leader, as far as the tunnel accepts them. Returns how many
@@ -42,7 +42,7 @@ impl Connection {
     /// Returns whether the leader has closed the tunnel, so that only the replies buffered on this
     /// node remain to be sent.
     pub(super) fn has_tunnel_ended(&self) -> bool {
-        self.blocked_on == Some(Wait::Tunnel)
+        self.blocked_on == Some(WaitCondition::Tunnel)
             && self.session.tunnel().is_none_or(Tunnel::has_peer_finished)
     }
 }

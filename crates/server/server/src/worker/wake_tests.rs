@@ -10,7 +10,7 @@ use aryavarth_connections::clients::{ConnectionOrigin, Publication, PushDelivery
 use aryavarth_connections::net::socket::Socket;
 use aryavarth_keyspace::write_lock::WriteLock;
 use aryavarth_settings::{Bytes, EvictionPolicy};
-use aryavarth_write_path::{Locked, QueueId, QueueIds, fake};
+use aryavarth_write_path::{LockedKeySet, QueueId, QueueIds, fake};
 use mio::net::UnixStream;
 
 use super::tests::server;
@@ -53,7 +53,7 @@ impl Sleeper {
         self.send("SET key value\r\n");
         assert!(!self.round());
         let wait = self.worker.connections.slab[0].blocked_on.unwrap();
-        assert!(wait.is_polled() && wait.deadline().is_none(), "{wait:?}");
+        assert!(wait.needs_polling() && wait.deadline().is_none(), "{wait:?}");
         self.worker.has_expired_keys = false;
         assert_eq!(self.worker.timeout(), TICK);
         end_obstacle();
@@ -66,10 +66,12 @@ impl Sleeper {
 fn a_lock_release_or_a_busy_script_wakes_the_worker() {
     let server = server();
     let mut sleeper = Sleeper::new(&server);
-    let take =
-        || WriteLock::acquire(&server.data, QueueIds::only(QueueId::FIRST), Locked::All).unwrap();
+    let take = || {
+        WriteLock::acquire(&server.data, QueueIds::single(QueueId::FIRST), LockedKeySet::All)
+            .unwrap()
+    };
     let lock = take();
-    sleeper.assert_woken_by(|| server.data.declare_busy(QueueId::FIRST));
+    sleeper.assert_woken_by(|| server.data.mark_queue_busy(QueueId::FIRST));
     drop(lock);
     let lock = take();
     sleeper.assert_woken_by(|| drop(lock));
@@ -79,7 +81,11 @@ fn a_lock_release_or_a_busy_script_wakes_the_worker() {
 fn a_long_proposal_does_not_block_the_worker_and_wakes_it_when_done() {
     let server = server();
     let mut sleeper = Sleeper::new(&server);
-    let lock = WriteLock::acquire(&server.data, QueueIds::only(QueueId::FIRST), Locked::keys([]));
+    let lock = WriteLock::acquire(
+        &server.data,
+        QueueIds::single(QueueId::FIRST),
+        LockedKeySet::from_keys([]),
+    );
     let lock = lock.unwrap();
     let steps = Barrier::new(2);
     std::thread::scope(|scope| {
@@ -100,7 +106,7 @@ fn a_long_proposal_does_not_block_the_worker_and_wakes_it_when_done() {
 fn a_completed_batch_wakes_the_writers_of_a_full_queue() {
     let mut server = server();
     let data = Arc::get_mut(&mut Arc::get_mut(&mut server).unwrap().data).unwrap();
-    data.replace_queues(fake::write_queues(1));
+    data.replace_queues(fake::fake_write_queues(1));
     let mut sleeper = Sleeper::new(&server);
     let queue = server.data.queues_for_tests().get(QueueId::FIRST);
     let mut batch = WriteBatch::new();
@@ -134,7 +140,8 @@ fn falling_below_the_data_limit_wakes_the_worker() {
     let server = server();
     let mut sleeper = Sleeper::new(&server);
     let data = &server.data;
-    let limit_to = |bytes| data.set_only_limit(Bytes(bytes), EvictionPolicy::AllKeysRandom);
+    let limit_to =
+        |bytes| data.set_limit_without_eviction(Bytes(bytes), EvictionPolicy::AllKeysRandom);
     limit_to(1 << 30);
     data.store_for_tests().set("long", vec![0_u8; 10_000]).unwrap();
     // Measure the data size explicitly. This test has no background thread to do it, and writes

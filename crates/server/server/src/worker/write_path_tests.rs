@@ -14,7 +14,7 @@ use aryavarth::disk::sim::SimDisk;
 use aryavarth::{Durability, Term, WriteBatch};
 use aryavarth_node::StartupMode;
 use aryavarth_settings::{Config, ConfigSources};
-use aryavarth_topology::Chain;
+use aryavarth_topology::ProposalChain;
 use aryavarth_write_path::{
     BatchError, BatchNumber, BatchNumbering, Log, ProposalStatus, ProposedBatch, QueueId,
     QueueRouting, TermReadiness, WriteQueues,
@@ -139,7 +139,7 @@ struct InFlightState {
     takes_none: bool,
     /// The sequence of dependent batches that must all fail, because an earlier batch in it was not
     /// logged.
-    broken: Option<Chain>,
+    broken: Option<ProposalChain>,
 }
 
 impl ScriptedLog {
@@ -173,7 +173,7 @@ impl Log for ScriptedLog {
 
 /// Identifies a batch by its chain (a sequence of dependent batches) and its number. The number
 /// alone is ambiguous, because the next chain reuses the number of an empty batch.
-type BatchKey = (Chain, BatchNumber);
+type BatchKey = (ProposalChain, BatchNumber);
 
 /// An entry in the history of operations, which is kept in the order in which they took effect.
 enum HistoryEntry {
@@ -234,7 +234,7 @@ impl World {
         if state.begin_term(self.term) == TermReadiness::Pending {
             return;
         }
-        let batch = (state.proposal_chain(), state.open_batch().number);
+        let batch = (state.proposal_chain(), state.open_batch_id().number);
         drop(state);
         self.said.extend(commands.iter().map(|command| HistoryEntry::Here(command.clone(), batch)));
         self.client.send_without_waiting(lines(commands).as_bytes());
@@ -305,7 +305,7 @@ impl World {
 
     fn end_all(&mut self) {
         while !self.is_quiet() {
-            self.server.data.propose_all();
+            self.server.data.propose_all_open_batches();
             self.end(Fate::Committed);
         }
     }

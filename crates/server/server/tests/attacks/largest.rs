@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use aryavarth_resp::{Command, Value, cmd};
 
-use super::process::{Client, LONGEST, Server, parse_command};
+use super::process::{Client, MAX_ARGUMENT_LENGTH, Server, parse_command};
 
 /// Number of times that a repeatable argument is repeated.
 const MANY: usize = 100_000;
@@ -138,7 +138,7 @@ impl Request<'_> {
             },
             _ if self.size == Size::Long && !self.is_large => {
                 self.is_large = true;
-                self.add(&vec![b'1'; LONGEST]);
+                self.add(&vec![b'1'; MAX_ARGUMENT_LENGTH]);
             }
             _ => self.add(b"1"),
         }
@@ -260,13 +260,13 @@ fn each_command_with_the_largest_arguments_leaves_the_server_alive() {
     let mut client = guest(&server);
     for (number, request) in amplifying().iter().enumerate() {
         KEYS.iter().for_each(|(_, fill)| drop(admin.query(&parse_command(fill))));
-        if !client.send(&[&request.packed()], TIMEOUT) {
+        if !client.send(&[&request.to_resp_bytes()], TIMEOUT) {
             assert!(server.is_running(), "request {number} ends the server: {}", server.log());
             client = guest(&server);
         }
     }
     assert!(server.is_running(), "{}", server.log());
-    watch.assert_undisturbed();
+    watch.assert_low_latency();
 }
 
 /// The request itself fits into the client memory limit, but the copies made on its way to the log
@@ -278,8 +278,13 @@ fn a_write_that_is_too_long_for_the_memory_is_refused() {
     assert!(client.query(&parse_command("CONFIG SET proto-max-bulk-len 512mb")).unwrap().is_ok());
     let reply = client.query(&parse_command("RPUSH key").arg(vec![b'x'; 200 << 20]));
     assert!(format!("{reply:?}").contains("maxmemory-clients"), "{reply:?}: {}", server.log());
-    assert!(client.query(&parse_command("SET key").arg(vec![b'x'; LONGEST])).unwrap().is_ok());
+    assert!(
+        client
+            .query(&parse_command("SET key").arg(vec![b'x'; MAX_ARGUMENT_LENGTH]))
+            .unwrap()
+            .is_ok()
+    );
     assert!(server.is_running());
     // Segments must not be memory-mapped, so that the data can be larger than the address space.
-    assert!(!server.mappings().contains(".seg"));
+    assert!(!server.memory_mappings().contains(".seg"));
 }

@@ -15,7 +15,7 @@ use aryavarth_testkit::TestServer;
 /// The server's address space limit, in KiB.
 const ADDRESS_SPACE: u32 = 2_000_000;
 /// Maximum length of an argument, in bytes.
-pub const LONGEST: usize = 32 << 20;
+pub const MAX_ARGUMENT_LENGTH: usize = 32 << 20;
 
 /// Serializes the tests, because an attack loads the whole machine and would delay another test's
 /// clients.
@@ -34,7 +34,7 @@ impl Server {
             .with_port()
             .set("durability", "os")
             .set("segment-size", "64mb")
-            .set("proto-max-bulk-len", LONGEST)
+            .set("proto-max-bulk-len", MAX_ARGUMENT_LENGTH)
             .start_with_shell_prelude(&format!("umask 022; ulimit -v {ADDRESS_SPACE}"), settings);
         Server { server, _machine: machine }
     }
@@ -49,7 +49,7 @@ impl Server {
     }
 
     /// Returns the process's memory mappings.
-    pub fn mappings(&self) -> String {
+    pub fn memory_mappings(&self) -> String {
         std::fs::read_to_string(format!("/proc/{}/maps", self.server.process_id())).unwrap()
     }
 
@@ -96,7 +96,7 @@ pub struct LatencyProbe {
 }
 
 impl LatencyProbe {
-    pub fn assert_undisturbed(self) {
+    pub fn assert_low_latency(self) {
         self.is_over.store(true, Ordering::Relaxed);
         let longest = self.waits.join().unwrap();
         aryavarth_testkit::assert_low_latency(longest);
@@ -121,7 +121,7 @@ impl Client {
     /// Sends a command and returns its reply, or `None` if the server closes the connection or
     /// times out.
     pub fn query(&mut self, command: &Command) -> Option<Value> {
-        self.0.send(&command.packed()).and_then(|()| self.0.receive()).ok()
+        self.0.send(&command.to_resp_bytes()).and_then(|()| self.0.receive()).ok()
     }
 
     /// Sends a request and discards its reply. Returns whether the reply arrived within `timeout`.

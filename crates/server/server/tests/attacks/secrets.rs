@@ -5,7 +5,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::os::unix::fs::chown;
 use std::time::{Duration, Instant};
 
-use aryavarth_acl::{DelayedError, LoginAttempt};
+use aryavarth_acl::{LoginAttempt, LoginErrorDelay};
 use aryavarth_base::clock;
 use aryavarth_resp::{Value, cmd};
 use aryavarth_testkit::{TestServer, eventually};
@@ -72,7 +72,7 @@ fn a_client_with_a_wrong_password_does_not_stop_others_at_its_address() {
         assert!(!logs_in(guess));
     }
     assert!(logs_in("secret"));
-    let unpaused = clock::monotonic();
+    let unpaused = clock::monotonic_now();
     assert!(!logs_in("outdated"));
     let outdated: Vec<Client> = (0..30).map(|_| connect()).collect();
     for client in &outdated {
@@ -84,7 +84,7 @@ fn a_client_with_a_wrong_password_does_not_stop_others_at_its_address() {
     let right =
         LoginAttempt { address: Ipv4Addr::LOCALHOST.into(), user: b"default", password: b"secret" };
     let logins = &host.server().acl.failed_logins;
-    assert_eq!(logins.throttle(&right, unpaused, &mut DelayedError::default(), || true), None);
+    assert_eq!(logins.throttle(&right, unpaused, &mut LoginErrorDelay::default(), || true), None);
     // Kill the throttled clients, because the shutdown would otherwise wait for their replies.
     let mut operator = host.client();
     operator.call(&[b"AUTH", b"secret"]);

@@ -22,7 +22,7 @@ fn unread_messages_and_replies_leave_the_server_alive() {
         patterns.query(&parse_command("HELLO").arg(protocol));
         let names = (1..2000).map(|length| format!("{}*", "n".repeat(length)));
         let request = names.fold(cmd("PSUBSCRIBE"), |request, name| request.arg(name));
-        patterns.stream().write_all(&request.packed()).unwrap();
+        patterns.stream().write_all(&request.to_resp_bytes()).unwrap();
         silent.push(patterns);
         for name in ["SUBSCRIBE", "SSUBSCRIBE"] {
             for _ in 0..200 {
@@ -49,12 +49,12 @@ fn unread_messages_and_replies_leave_the_server_alive() {
     for _ in 0..200 {
         let client = server.connect();
         // Each client requests about 100 MB of replies and reads none of them.
-        let _ = client.stream().write_all(&cmd("GET").arg("long").packed().repeat(20));
+        let _ = client.stream().write_all(&cmd("GET").arg("long").to_resp_bytes().repeat(20));
         silent.push(client);
     }
     std::thread::sleep(Duration::from_secs(1));
     assert!(server.is_running());
-    watch.assert_undisturbed();
+    watch.assert_low_latency();
 }
 
 /// Pub/sub messages and events are buffered until the script that produced them finishes, so that

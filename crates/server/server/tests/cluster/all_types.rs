@@ -67,13 +67,13 @@ pub fn read_commands(prefix: &str) -> Vec<String> {
 /// its reply.
 pub fn read_all_types(client: &mut Client, prefix: &str) -> String {
     let line =
-        |read: String| format!("{read}: {}\n", without_deadlines(&run_command(client, &read)));
+        |read: String| format!("{read}: {}\n", mask_expiry_times(&run_command(client, &read)));
     read_commands(prefix).into_iter().map(line).collect()
 }
 
 /// Replaces expiration timestamps (in Unix seconds) with a placeholder, because they depend on the
 /// clock of the machine that wrote the store.
-pub fn without_deadlines(reply: &str) -> String {
+pub fn mask_expiry_times(reply: &str) -> String {
     let hide = |word: &str| {
         let digits = word.trim_matches(['[', ']']);
         let is_deadline = digits.len() == 10 && digits.parse::<u64>().is_ok();

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use aryavarth_testkit::cluster::{Client, Outcome};
 use aryavarth_testkit::{
-    Connection, Reply, TestCluster, TestServer, Timeouts, eventually, eventually_some,
+    Connection, Reply, TestCluster, TestServer, Timeouts, eventually, wait_for_value,
 };
 use tempfile::TempDir;
 
@@ -150,7 +150,7 @@ fn fill(cluster: &TestCluster, scratch: &Path) {
     let accounts = (0..PAIRS).map(|it| format!("{{pair:{it}}}:a\t{SUM}\n{{pair:{it}}}:b\t0\n"));
     let file = scratch.join("filling.tsv");
     std::fs::write(&file, still.chain(doomed).chain(accounts).collect::<String>()).unwrap();
-    run(cluster.command(0, &["import", file.to_str().unwrap()]));
+    run(cluster.cli_command(0, &["import", file.to_str().unwrap()]));
 }
 
 /// Restores a backup taken under [`Traffic`], checks that it is consistent, and returns its
@@ -177,7 +177,7 @@ fn check(backup: &Path, removed: u64) -> BTreeMap<String, String> {
 }
 
 fn back_up(cluster: &TestCluster, node: usize, to: &Path) -> String {
-    run(cluster.command(node, &["backup", to.to_str().unwrap()]))
+    run(cluster.cli_command(node, &["backup", to.to_str().unwrap()]))
 }
 
 #[test]
@@ -185,7 +185,7 @@ fn back_up(cluster: &TestCluster, node: usize, to: &Path) -> String {
 fn each_shard_of_a_backup_is_consistent_and_deleted_keys_stay_deleted() {
     let scratch = TempDir::new().unwrap();
     let path = |name: &str| -> PathBuf { scratch.path().join(name) };
-    let cluster = TestCluster::new_unstarted(4, 5).timeouts(Timeouts::Short).start_all();
+    let cluster = TestCluster::new_unstarted(4, 5).with_timeouts(Timeouts::Short).start_all();
     fill(&cluster, scratch.path());
     let traffic = Traffic::begin(&cluster);
     let mut last = BTreeMap::new();
@@ -202,8 +202,8 @@ fn each_shard_of_a_backup_is_consistent_and_deleted_keys_stay_deleted() {
     let other = TestCluster::start(1, 2);
     let backup = path("backup-2");
     let backup = backup.to_str().unwrap();
-    run(other.command(0, &["restore", backup]));
-    let restored = run(other.command(0, &["export", "-", "--format", "tsv"]));
+    run(other.cli_command(0, &["restore", backup]));
+    let restored = run(other.cli_command(0, &["export", "-", "--format", "tsv"]));
     assert!(records(&restored) == last, "the cluster has something else than the store");
 }
 
@@ -211,17 +211,18 @@ fn each_shard_of_a_backup_is_consistent_and_deleted_keys_stay_deleted() {
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_backup_survives_leader_changes_node_crashes_and_shard_splits() {
     let scratch = TempDir::new().unwrap();
-    let mut cluster = TestCluster::new_unstarted(3, None).timeouts(Timeouts::Short).start_all();
+    let mut cluster =
+        TestCluster::new_unstarted(3, None).with_timeouts(Timeouts::Short).start_all();
     fill(&cluster, scratch.path());
     let traffic = Traffic::begin(&cluster);
-    let ids: Vec<String> = (0..3).map(|node| cluster.id(node).to_string()).collect();
+    let ids: Vec<String> = (0..3).map(|node| cluster.node_id(node).to_string()).collect();
     // Skip the first node, because it is already the leader.
     let mut leaders = ids.iter().skip(1);
     for round in 0..4 {
         let removed = traffic.removed();
         let to = scratch.path().join(format!("backup-{round}"));
         let words = ["backup", to.to_str().unwrap()];
-        let backup = cluster.command(1, &words).spawn().unwrap();
+        let backup = cluster.cli_command(1, &words).spawn().unwrap();
         match round {
             0 | 1 => {
                 drop(cluster.run_cluster_command(1, &["transfer", "all", leaders.next().unwrap()]))
@@ -242,7 +243,7 @@ fn only_a_whole_backup_is_restored_and_only_where_it_overwrites_nothing() {
     let scratch = TempDir::new().unwrap();
     let backup = scratch.path().join("backup");
     let cluster = TestCluster::start(1, 2);
-    let ask = |words: &[&str]| run(cluster.command(0, words));
+    let ask = |words: &[&str]| run(cluster.cli_command(0, words));
     for number in 0..50 {
         ask(&["set", &format!("key:{number}"), "value"]);
     }
@@ -250,10 +251,10 @@ fn only_a_whole_backup_is_restored_and_only_where_it_overwrites_nothing() {
     back_up(&cluster, 0, &backup);
     let restore = |words: &[&str]| {
         let all = [&["restore", backup.to_str().unwrap()], words].concat();
-        cluster.command(0, &all)
+        cluster.cli_command(0, &all)
     };
     // Neither a backup nor a restore overwrites existing data.
-    let again = cluster.command(0, &["backup", backup.to_str().unwrap()]);
+    let again = cluster.cli_command(0, &["backup", backup.to_str().unwrap()]);
     let (code, said) = refused(again);
     assert!(code == 10 && said.contains("is not empty"), "{said}");
     let (code, said) = refused(restore(&[]));
@@ -296,7 +297,7 @@ fn a_node_reads_a_copy_of_its_store_if_writes_outrun_a_snapshot() {
     let outrun = (0..20).find_map(|round| {
         let removed = traffic.removed();
         let to = scratch.path().join(format!("backup-{round}"));
-        let ended = cluster.command(0, &["backup", to.to_str().unwrap()]).output().unwrap();
+        let ended = cluster.cli_command(0, &["backup", to.to_str().unwrap()]).output().unwrap();
         let said = String::from_utf8_lossy(&ended.stderr);
         assert!(ended.status.success(), "{said}");
         said.contains("limits of a snapshot").then_some((removed, to))
@@ -317,16 +318,16 @@ fn backups_include_function_libraries() {
     let cluster = TestCluster::start(1, 2);
     let code =
         "#!lua name=greetings\nredis.register_function('greet', function() return 'hello' end)";
-    run(cluster.command(0, &["cli", "FUNCTION", "LOAD", code]));
-    run(cluster.command(0, &["set", "key", "value"]));
+    run(cluster.cli_command(0, &["cli", "FUNCTION", "LOAD", code]));
+    run(cluster.cli_command(0, &["set", "key", "value"]));
     let path = |name: &str| -> PathBuf { scratch.path().join(name) };
     back_up(&cluster, 0, &path("backup"));
     // Restore the backup to another cluster and to a standalone server, then restore a copy of that
     // server to a second one.
     let other = TestCluster::start(1, 2);
-    run(other.command(0, &["restore", path("backup").to_str().unwrap()]));
+    run(other.cli_command(0, &["restore", path("backup").to_str().unwrap()]));
     let greet = ["cli", "FCALL", "greet", "0"];
-    assert!(run(other.command(0, &greet)).contains("hello"));
+    assert!(run(other.cli_command(0, &greet)).contains("hello"));
     for from in ["backup", "copy"] {
         let store = path(&format!("store-{from}"));
         run(local(&store, &["restore", path(from).to_str().unwrap()]));
@@ -372,8 +373,8 @@ fn a_large_list_is_restored_with_the_items_that_it_had() {
     let store = scratch.path().join("store");
     let backup = backup.to_str().unwrap();
     run(local(&store, &["restore", backup]));
-    run(cluster.command(0, &["restore", "--replace", backup]));
-    let restored = run(cluster.command(0, &["get", "--json", "queue"]));
+    run(cluster.cli_command(0, &["restore", "--replace", backup]));
+    let restored = run(cluster.cli_command(0, &["get", "--json", "queue"]));
     assert!(restored.contains("\"499 xxx") && !restored.contains("\"500 xxx"), "{restored}");
     let items = |json: &str| json.matches(" xxx").count();
     assert_eq!(
@@ -411,7 +412,7 @@ fn writes_continue_if_a_backup_does_not_release_them() {
     let mut late = hold();
     assert_replies(&mut connect(&cluster, 0), &[("SET a 2", "OK")]);
     assert_replies(&mut late, &[("DUMPDATA RELEASE", "OK")]);
-    let said = eventually_some("a part", || {
+    let said = wait_for_value("a part", || {
         Some(run_command(&mut late, "DUMPDATA NEXT")).filter(|it| it != "[]")
     });
     assert!(said.starts_with("TRYAGAIN the writes have continued"), "{said}");

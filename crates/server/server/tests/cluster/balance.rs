@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use aryavarth_testkit::cluster::{Client, Outcome};
-use aryavarth_testkit::{Connection, Reply, TIMEOUT, TestCluster, Timeouts, eventually_some};
+use aryavarth_testkit::{Connection, Reply, TIMEOUT, TestCluster, Timeouts, wait_for_value};
 use aryavarth_topology::Slot;
 use aryavarth_topology::status::{ClusterCondition, ClusterStatus, ShardStatus};
 
@@ -26,11 +26,11 @@ fn imbalance(amounts: impl Iterator<Item = u64> + Clone) -> f64 {
     most as f64 * count as f64 / amounts.sum::<u64>() as f64
 }
 
-pub fn imbalance_of_bytes(status: &ClusterStatus) -> f64 {
+pub fn data_size_imbalance(status: &ClusterStatus) -> f64 {
     imbalance(status.nodes.iter().map(|node| node.data_bytes.unwrap_or(0)))
 }
 
-pub fn imbalance_of_led_slots(status: &ClusterStatus) -> f64 {
+pub fn leader_slot_imbalance(status: &ClusterStatus) -> f64 {
     let led = |id| status.shards.iter().filter(move |shard| shard.leader == Some(id));
     imbalance(status.nodes.iter().map(|node| led(node.id).map(slot_count).sum()))
 }
@@ -70,20 +70,20 @@ pub fn keys_below_slot(end: u16, count: usize) -> Vec<String> {
 
 /// Retries an idempotent request until it is answered, and returns the reply.
 pub fn retry_until_answered(client: &mut Client, words: &[&str]) -> Reply {
-    eventually_some(&words[..2].join(" "), || match client.send_request(words) {
+    wait_for_value(&words[..2].join(" "), || match client.send_request(words) {
         Outcome::Answered(reply) => Some(reply),
         _ => None,
     })
 }
 
-pub fn fill(cluster: &TestCluster, keys: &[String], length: usize) {
+pub fn write_keys(cluster: &TestCluster, keys: &[String], length: usize) {
     let mut client = Client::new(cluster.running_addresses());
     keys.iter().for_each(|key| {
         _ = retry_until_answered(&mut client, &["SET", key, &format!("{key:length$}")])
     });
 }
 
-pub fn assert_filled(cluster: &TestCluster, keys: &[String], length: usize) {
+pub fn assert_keys_present(cluster: &TestCluster, keys: &[String], length: usize) {
     let mut client = Client::new(cluster.running_addresses());
     for key in keys {
         let value = Reply::Bulk(format!("{key:length$}").into());
@@ -94,11 +94,11 @@ pub fn assert_filled(cluster: &TestCluster, keys: &[String], length: usize) {
 #[test]
 fn large_shards_are_split_and_others_are_not() {
     let mut cluster = TestCluster::new_unstarted(3, None)
-        .timeouts(Timeouts::Medium)
+        .with_timeouts(Timeouts::Medium)
         .with_args(&["--balance-period", "2s"])
         .start_all();
     let keys = keys_below_slot(5000, 100);
-    fill(&cluster, &keys, 30_000);
+    write_keys(&cluster, &keys, 30_000);
     set_for_all(&cluster, "shard-split-size", "1mb");
     await_measured(&cluster, "a large shard is left", |status| {
         let sizes = status.shards.iter().filter_map(|shard| shard.data_bytes);
@@ -106,7 +106,7 @@ fn large_shards_are_split_and_others_are_not() {
     });
     (0..3).for_each(|node| cluster.kill(node));
     (0..3).for_each(|node| cluster.start_node(node));
-    assert_filled(&cluster, &keys, 30_000);
+    assert_keys_present(&cluster, &keys, 30_000);
     let shards = status(&cluster, 0).unwrap().shards;
     assert_eq!(
         shards.iter().map(|it| it.shard).collect::<Vec<_>>(),
@@ -119,7 +119,7 @@ fn large_shards_are_split_and_others_are_not() {
 fn a_lasting_load_splits_its_shard_and_is_spread_over_the_leaders() {
     let settings = &["--balance-period", "3s", "--shard-split-load", "20"];
     let cluster = TestCluster::new_unstarted(3, None)
-        .timeouts(Timeouts::Short)
+        .with_timeouts(Timeouts::Short)
         .with_args(settings)
         .start_all();
     let keys = keys_below_slot(5456, 200);
@@ -148,7 +148,7 @@ fn a_lasting_load_splits_its_shard_and_is_spread_over_the_leaders() {
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_fourth_host_takes_its_share_of_uneven_data() {
     let mut cluster = TestCluster::new_unstarted(3, None)
-        .timeouts(Timeouts::Short)
+        .with_timeouts(Timeouts::Short)
         .with_args(&["--balance-period", "2s"])
         .start_all();
     let load = LoadGenerator::start(&cluster);
@@ -164,14 +164,14 @@ fn a_fourth_host_takes_its_share_of_uneven_data() {
         let range = Slot::for_key(key.as_bytes()).number() / 16 + 1;
         shards.iter().rfind(|shard| shard.shard <= range).unwrap().voters.contains(&1)
     });
-    fill(&cluster, &keys, 30_000);
+    write_keys(&cluster, &keys, 30_000);
     await_measured(&cluster, "the shares are uneven", |status| {
         let bytes: u64 = status.shards.iter().filter_map(|shard| shard.data_bytes).sum();
         bytes >= keys.len() as u64 * 30_000
-            && imbalance_of_bytes(status) <= 1.2
-            && imbalance_of_led_slots(status) <= 1.2
+            && data_size_imbalance(status) <= 1.2
+            && leader_slot_imbalance(status) <= 1.2
     });
-    assert_filled(&cluster, &keys, 30_000);
+    assert_keys_present(&cluster, &keys, 30_000);
 }
 
 #[test]
@@ -179,13 +179,13 @@ fn a_fourth_host_takes_its_share_of_uneven_data() {
 fn a_replicated_server_is_led_in_the_preferred_zone_and_never_split() {
     let settings = &["--replicated", "--shard-split-size", "64kb", "--balance-period", "1s"];
     let mut cluster =
-        TestCluster::new_unstarted(3, None).timeouts(Timeouts::Short).with_args(settings);
+        TestCluster::new_unstarted(3, None).with_timeouts(Timeouts::Short).with_args(settings);
     (0..3).for_each(|node| cluster.configure(node, &["--zone", &format!("zone-{node}")]));
     let cluster = cluster.start_all();
-    fill(&cluster, &keys_below_slot(Slot::COUNT, 50), 30_000);
+    write_keys(&cluster, &keys_below_slot(Slot::COUNT, 50), 30_000);
     for node in [2, 1] {
         let zone = format!("zone-{node}");
-        let id = cluster.id(node);
+        let id = cluster.node_id(node);
         set_for_all(&cluster, "leader-zone", &zone);
         cluster.await_status(0, "another zone leads", |status| {
             status["leader_zone"] == *zone && status["shards"][1]["leader"] == id

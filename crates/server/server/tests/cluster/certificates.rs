@@ -9,7 +9,7 @@ use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair, KeyUsage
 
 use crate::load::LoadGenerator;
 use crate::unreachable_nodes::{
-    add_admin_endpoint, await_no_problems, await_unreachable_cause, format_problems, http_get,
+    add_admin_endpoint, await_no_problems, format_problems, http_get, wait_for_unreachable_report,
 };
 
 const YEAR: Duration = Duration::from_secs(365 * 86_400);
@@ -70,7 +70,7 @@ impl Files {
 }
 
 fn start(directory: &Path, authority: &Authority, valid: Duration) -> (TestCluster, Files) {
-    let cluster = TestCluster::new_unstarted(3, 4).timeouts(Timeouts::Shipped);
+    let cluster = TestCluster::new_unstarted(3, 4).with_timeouts(Timeouts::Shipped);
     let files = Files(directory.to_owned());
     for node in 0..3 {
         files.trust(node, &[authority]);
@@ -94,7 +94,7 @@ fn reload(cluster: &TestCluster) {
 fn a_node_to_which_others_cannot_connect_does_not_join() {
     let directory = tempfile::tempdir().unwrap();
     let authority = Authority::new();
-    let cluster = TestCluster::new_unstarted(4, 4).timeouts(Timeouts::Shipped);
+    let cluster = TestCluster::new_unstarted(4, 4).with_timeouts(Timeouts::Shipped);
     let files = Files(directory.path().to_owned());
     for node in 0..4 {
         files.trust(node, &[&authority]);
@@ -144,7 +144,7 @@ fn an_expired_certificate_is_named_and_renewed_while_the_nodes_run() {
         status["state"] == "at-risk"
             && format_problems(status).matches("peer-tls-cert-file expired on").count() == 3
     });
-    let id = cluster.id(2);
+    let id = cluster.node_id(2);
     // Established connections keep working after the certificates expire.
     load.await_replies(300);
     cluster.kill(2);
@@ -153,7 +153,13 @@ fn an_expired_certificate_is_named_and_renewed_while_the_nodes_run() {
     // first.
     let reasons = ["the peer's certificate expired on", "this node's expired certificate"];
     eventually("a reason is logged", || reasons.iter().any(|it| cluster.count_in_log(0, it) > 0));
-    await_unreachable_cause(&cluster, 0, id, "certificate-expired", "renew `peer-tls-cert-file`");
+    wait_for_unreachable_report(
+        &cluster,
+        0,
+        id,
+        "certificate-expired",
+        "renew `peer-tls-cert-file`",
+    );
     for node in 0..3 {
         files.issue(&cluster, node, &authority, YEAR);
     }
@@ -169,7 +175,7 @@ fn the_status_follows_each_reloaded_certificate() {
     let directory = tempfile::tempdir().unwrap();
     let authority = Authority::new();
     let files = Files(directory.path().to_owned());
-    let mut cluster = TestCluster::new_unstarted(3, 1).timeouts(Timeouts::Shipped);
+    let mut cluster = TestCluster::new_unstarted(3, 1).with_timeouts(Timeouts::Shipped);
     for node in 0..3 {
         files.trust(node, &[&authority]);
         files.issue(&cluster, node, &authority, YEAR);
@@ -206,11 +212,11 @@ fn the_status_follows_each_reloaded_certificate() {
     await_no_problems(&cluster);
 
     // A node whose certificate names another host still sends heartbeats, but receives no entries.
-    let id = cluster.id(2);
+    let id = cluster.node_id(2);
     files.issue_for("10.1.2.3", 2, &authority, YEAR);
     cluster.kill(2);
     cluster.start_node(2);
-    await_unreachable_cause(
+    wait_for_unreachable_report(
         &cluster,
         0,
         id,

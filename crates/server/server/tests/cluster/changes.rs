@@ -20,7 +20,8 @@ struct Consumer {
 impl Consumer {
     fn start(cluster: &TestCluster, options: &[&str]) -> Consumer {
         let words = [&["changes", "--json"], options].concat();
-        let mut command = TestCluster::command_at(&cluster.addresses().join(","), &words);
+        let mut command =
+            TestCluster::cli_command_for_addresses(&cluster.addresses().join(","), &words);
         let mut process = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         let lines = BufReader::new(process.stdout.take().unwrap()).lines();
         Consumer { process, lines }
@@ -87,7 +88,7 @@ fn a_consumer_continues_after_a_restart() {
     // Offline writes to the data directory bypass the change stream, so the consumer is told that
     // changes were lost.
     let _server = site.start_standalone(0, KEEP);
-    let output = site.command(0, &["changes", "--from", &position]).output().unwrap();
+    let output = site.cli_command(0, &["changes", "--from", &position]).output().unwrap();
     assert!(String::from_utf8(output.stderr).unwrap().contains("CHANGESLOST"));
     assert_eq!(output.status.code(), Some(18));
 }
@@ -163,7 +164,7 @@ fn assert_counted(cluster: &TestCluster, consumer: &mut Consumer) -> String {
 #[ignore = "long; `.ci/run full` runs it"]
 fn no_change_is_missed_or_repeated_when_the_leader_is_killed() {
     let mut cluster = TestCluster::new_unstarted(3, None)
-        .timeouts(Timeouts::Short)
+        .with_timeouts(Timeouts::Short)
         .with_args(&["--replicated", "--changes-keep", "1h"])
         .start_all();
     let mut consumer = Consumer::start(&cluster, &[]);
@@ -182,8 +183,10 @@ fn no_change_is_missed_or_repeated_when_the_leader_is_killed() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn the_changes_of_a_key_stay_in_order_when_its_shard_is_split() {
-    let mut cluster =
-        TestCluster::new_unstarted(3, None).timeouts(Timeouts::Short).with_args(KEEP).start_all();
+    let mut cluster = TestCluster::new_unstarted(3, None)
+        .with_timeouts(Timeouts::Short)
+        .with_args(KEEP)
+        .start_all();
     let mut live = Consumer::start(&cluster, &[]);
     count(&cluster, 100);
     cluster.add_node();
@@ -204,8 +207,10 @@ fn the_changes_of_a_key_stay_in_order_when_its_shard_is_split() {
 
 #[test]
 fn a_shard_that_is_split_off_before_the_first_change_has_all_its_changes() {
-    let cluster =
-        TestCluster::new_unstarted(3, None).timeouts(Timeouts::Medium).with_args(KEEP).start_all();
+    let cluster = TestCluster::new_unstarted(3, None)
+        .with_timeouts(Timeouts::Medium)
+        .with_args(KEEP)
+        .start_all();
     cluster.await_shards(3);
     count(&cluster, 100);
     // `1:0` is the stream position of a consumer that has not seen the shard splits yet.

@@ -30,7 +30,7 @@ fn keys() -> impl Iterator<Item = (String, u64)> {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn the_redis_crate_routes_requests_and_finds_a_new_leader() {
-    let mut cluster = TestCluster::new_unstarted(3, 6).timeouts(Timeouts::Short).start_all();
+    let mut cluster = TestCluster::new_unstarted(3, 6).with_timeouts(Timeouts::Short).start_all();
     // Wait until leadership is balanced, because the `redis` crate does not follow `MOVED` in
     // pipelines.
     cluster.await_balanced_leaders();

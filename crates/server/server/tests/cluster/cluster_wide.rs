@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use aryavarth_testkit::{Connection, TestCluster, Timeouts, eventually, eventually_some};
+use aryavarth_testkit::{Connection, TestCluster, Timeouts, eventually, wait_for_value};
 use serde_json::json;
 
 use crate::replicated::{assert_replies, connect, leader_and_followers, reply_text, run_command};
@@ -21,7 +21,8 @@ pub fn start(
     timeouts: Timeouts,
 ) -> (TestCluster, tempfile::TempDir) {
     let directory = tempfile::tempdir().unwrap();
-    let mut cluster = TestCluster::new_unstarted(3, shards).timeouts(timeouts).with_args(settings);
+    let mut cluster =
+        TestCluster::new_unstarted(3, shards).with_timeouts(timeouts).with_args(settings);
     for node in 0..3 {
         let file = directory.path().join(format!("{node}.acl"));
         std::fs::write(&file, USERS).unwrap();
@@ -57,7 +58,7 @@ pub fn change_cluster_config(cluster: &TestCluster, node: usize, line: &str) -> 
 /// Starts a node, and connects as soon as its port is open.
 pub fn start_node_and_connect(cluster: &mut TestCluster, node: usize) -> Connection {
     cluster.start_process(node);
-    eventually_some("the node listens", || Connection::open(cluster.address(node)).ok())
+    wait_for_value("the node listens", || Connection::open(cluster.address(node)).ok())
 }
 
 #[test]
@@ -170,8 +171,8 @@ fn show_and_end_differences(cluster: &TestCluster) {
     let steps = [("CONFIG SET timeout 300", "OK"), ("ACL SETUSER alice off", "OK")];
     assert_replies(&mut connect(cluster, 2), &steps);
     assert_eq!(change_cluster_config(cluster, 2, "CONFIG CLUSTER-SET maxmemory 2gb"), "OK");
-    let odd = cluster.id(2);
-    let mut others = [cluster.id(0), cluster.id(1)];
+    let odd = cluster.node_id(2);
+    let mut others = [cluster.node_id(0), cluster.node_id(1)];
     others.sort_unstable();
     let has = |variants: &serde_json::Value, usual: &str, local: &str| {
         let usual = json!({ "value": usual, "nodes": others });

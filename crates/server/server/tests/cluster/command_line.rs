@@ -7,12 +7,12 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use aryavarth_testkit::{
-    Log, Process, TestCluster, Timeouts, eventually_some, free_port, is_port_free,
+    Log, Process, TestCluster, Timeouts, free_port, is_port_free, wait_for_value,
 };
 
 /// Runs a CLI command against `node`, asserts that it succeeds, and returns its standard output.
 fn print(cluster: &TestCluster, node: usize, words: &[&str]) -> String {
-    let output = cluster.command(node, words).output().unwrap();
+    let output = cluster.cli_command(node, words).output().unwrap();
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{words:?}: {errors}");
     String::from_utf8(output.stdout).unwrap()
@@ -20,7 +20,7 @@ fn print(cluster: &TestCluster, node: usize, words: &[&str]) -> String {
 
 /// Pipes `lines` into the interactive prompt and returns its output.
 fn converse(cluster: &TestCluster, node: usize, lines: &str) -> String {
-    let mut command = cluster.command(node, &["cli"]);
+    let mut command = cluster.cli_command(node, &["cli"]);
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     child.stdin.take().unwrap().write_all(lines.as_bytes()).unwrap();
     String::from_utf8(child.wait_with_output().unwrap().stdout).unwrap()
@@ -35,7 +35,7 @@ fn sorted(text: &str) -> Vec<&str> {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_command_finds_its_keys_whichever_node_it_is_sent_to() {
-    let cluster = TestCluster::new_unstarted(3, 3).timeouts(Timeouts::Short).start_all();
+    let cluster = TestCluster::new_unstarted(3, 3).with_timeouts(Timeouts::Short).start_all();
     cluster.await_balanced_leaders();
     let names = || (0..12).map(|number| format!("key:{number}"));
     for (number, name) in names().enumerate() {
@@ -62,7 +62,7 @@ fn a_command_finds_its_keys_whichever_node_it_is_sent_to() {
     print(&cluster, 2, &words);
     assert_eq!(print(&cluster, 1, &["count"]).trim(), "7");
     // `key:0` no longer exists, which is reported as an error, but `key:6` is still removed.
-    let output = cluster.command(0, &["rm", "key:0", "key:6"]).output().unwrap();
+    let output = cluster.cli_command(0, &["rm", "key:0", "key:6"]).output().unwrap();
     assert_eq!(output.status.code(), Some(1));
     assert!(String::from_utf8_lossy(&output.stderr).contains("key:0"));
     let said = converse(&cluster, 0, "SET a 1\nINCR b\nINCR b\nGET a\nGET key:7\nDEL a\n");
@@ -72,11 +72,11 @@ fn a_command_finds_its_keys_whichever_node_it_is_sent_to() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn the_first_reachable_address_is_used() {
-    let mut cluster = TestCluster::new_unstarted(3, 3).timeouts(Timeouts::Short).start_all();
+    let mut cluster = TestCluster::new_unstarted(3, 3).with_timeouts(Timeouts::Short).start_all();
     cluster.await_balanced_leaders();
     let addresses = cluster.addresses().join(",");
     let run = |words: &[&str]| {
-        let output = TestCluster::command_at(&addresses, words).output().unwrap();
+        let output = TestCluster::cli_command_for_addresses(&addresses, words).output().unwrap();
         let said = [output.stdout, output.stderr].concat();
         (output.status.code(), String::from_utf8_lossy(&said).into_owned())
     };
@@ -91,7 +91,7 @@ fn the_first_reachable_address_is_used() {
     assert_eq!(run(&["get", "key"]), (Some(0), "value\n".to_owned()));
     cluster.await_status(1, "copies are not missing", |status| status["state"] == "at-risk");
     // Retry, because the other nodes briefly continue to report the dead node as reachable.
-    let (code, said) = eventually_some("the node is unreachable", || {
+    let (code, said) = wait_for_value("the node is unreachable", || {
         Some(run(&["cluster", "status"])).filter(|(_, said)| said.contains("unreachable for"))
     });
     assert_eq!(code, Some(16), "{said}");
@@ -105,10 +105,10 @@ fn the_first_reachable_address_is_used() {
 
 #[test]
 fn a_command_waits_for_the_next_leader() {
-    let mut cluster = TestCluster::new_unstarted(3, 2).timeouts(Timeouts::Medium).start_all();
+    let mut cluster = TestCluster::new_unstarted(3, 2).with_timeouts(Timeouts::Medium).start_all();
     print(&cluster, 0, &["set", "name", "john"]);
     let (code, said) =
-        cluster.run_cluster_command(0, &["transfer", "all", &cluster.id(0).to_string()]);
+        cluster.run_cluster_command(0, &["transfer", "all", &cluster.node_id(0).to_string()]);
     assert_eq!(code, Some(0), "{said}");
     cluster.kill(0);
     assert_eq!(print(&cluster, 1, &["get", "name"]), "john\n");
@@ -118,21 +118,21 @@ fn a_command_waits_for_the_next_leader() {
 
 fn import(cluster: &TestCluster, node: usize, file: &Path) -> Child {
     let words = ["import", "--batch", "200", file.to_str().unwrap()];
-    cluster.command(node, &words).stderr(Stdio::piped()).spawn().unwrap()
+    cluster.cli_command(node, &words).stderr(Stdio::piped()).spawn().unwrap()
 }
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_file_is_imported_into_all_shards_while_their_leaders_change() {
     const RECORDS: usize = 40_000;
-    let cluster = TestCluster::new_unstarted(3, 4).timeouts(Timeouts::Medium).start_all();
+    let cluster = TestCluster::new_unstarted(3, 4).with_timeouts(Timeouts::Medium).start_all();
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("in.tsv");
     let copy = directory.path().join("out.tsv");
     // Some keys appear twice in the file, and the later value must win.
     let line = |number: usize| format!("key:{}\tvalue {number}\n", number % (RECORDS - 500));
     std::fs::write(&file, (0..RECORDS).map(line).collect::<String>()).unwrap();
-    let ids: Vec<String> = (0..3).map(|node| cluster.id(node).to_string()).collect();
+    let ids: Vec<String> = (0..3).map(|node| cluster.node_id(node).to_string()).collect();
     let mut importing = import(&cluster, 1, &file);
     let mut transfers = 0;
     // Skip the first node, because it is already the leader.
@@ -175,7 +175,7 @@ fn a_cluster_that_runs_is_not_started_again() {
     let log = Log(file.path().to_owned());
     let mut running = Process::spawn(&mut start(ports[0]), &log).unwrap();
     let address = format!("127.0.0.1:{}", ports[0]);
-    let mut ping = TestCluster::command_at(&address, &["cli", "PING"]);
+    let mut ping = TestCluster::cli_command_for_addresses(&address, &["cli", "PING"]);
     running.await_ready(&log, || ping.output().unwrap().status.success());
     let again = ports.map(|port| start(port).output().unwrap());
     running.terminate().expect("the cluster ends");

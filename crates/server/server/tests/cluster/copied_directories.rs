@@ -3,7 +3,7 @@
 
 use std::process::Command;
 
-use aryavarth_testkit::{Reply, TestCluster, Timeouts, eventually, eventually_some};
+use aryavarth_testkit::{Reply, TestCluster, Timeouts, eventually, wait_for_value};
 
 use crate::replicated::{connect, run_command};
 
@@ -12,10 +12,11 @@ const REFUSED: Option<i32> = Some(14);
 
 /// Configures, but does not start, three nodes that list each other in their `join` setting.
 fn environment() -> TestCluster {
-    let mut cluster =
-        TestCluster::new_unstarted(3, None).timeouts(Timeouts::Short).with_args(&["--replicated"]);
+    let mut cluster = TestCluster::new_unstarted(3, None)
+        .with_timeouts(Timeouts::Short)
+        .with_args(&["--replicated"]);
     let peers: Vec<&str> = (0..3).map(|node| cluster.peer_address(node)).collect();
-    cluster.set_join(Some(peers.join(",")));
+    cluster.set_join_address(Some(peers.join(",")));
     cluster
 }
 
@@ -49,7 +50,7 @@ fn snapshot(from: &TestCluster, to: &TestCluster, node: usize) {
 
 /// Returns the id and the peer address of each node in the status.
 fn members(cluster: &TestCluster, node: usize) -> Vec<(u64, String)> {
-    let status = eventually_some("the status is known", || cluster.status(node));
+    let status = wait_for_value("the status is known", || cluster.status(node));
     let nodes = status["nodes"].as_array().unwrap().iter();
     nodes.map(|it| (it["id"].as_u64().unwrap(), it["peer"].as_str().unwrap().to_owned())).collect()
 }
@@ -82,7 +83,7 @@ fn copies_wait_while_a_node_of_production_restarts_and_a_fork_makes_them_indepen
         assert_eq!(staging.await_exit(node), REFUSED, "{}", staging.log(node));
         assert!(staging.log(node).contains("aryavarth cluster fork"), "{}", staging.log(node));
     }
-    let id = production.id(2);
+    let id = production.node_id(2);
     production.kill(2);
     staging.start_process(2);
     let command = format!("aryavarth cluster set-address {id} {}", staging.peer_address(2));
@@ -113,8 +114,9 @@ fn copies_wait_while_a_node_of_production_restarts_and_a_fork_makes_them_indepen
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_node_whose_registered_host_name_leads_to_its_new_address_needs_no_confirmation() {
     // Only the name `localhost` can be resolved everywhere, so the node moves to 127.0.0.1.
-    let mut cluster =
-        TestCluster::new_unstarted(3, None).timeouts(Timeouts::Short).with_args(&["--replicated"]);
+    let mut cluster = TestCluster::new_unstarted(3, None)
+        .with_timeouts(Timeouts::Short)
+        .with_args(&["--replicated"]);
     let port = aryavarth_testkit::free_port("127.0.0.1");
     let client = cluster.address(2).to_owned();
     let old_peer = format!("{}:{port}", cluster.peer_address(2).rsplit_once(':').unwrap().0);

@@ -97,7 +97,7 @@ fn find(folder: &Path, bytes: &str) -> (PathBuf, u64) {
 
 /// Transfers the leadership of all shards to `node`, overriding leader balancing.
 fn make_leader(cluster: &TestCluster, node: usize) {
-    let id = cluster.id(node).to_string();
+    let id = cluster.node_id(node).to_string();
     eventually("it does not lead", || {
         let mut connection = Connection::open(cluster.address(node)).unwrap();
         matches!(connection.query(&["CLUSTER", "TRANSFER", "ALL", &id]), Ok(Reply::Simple(_)))
@@ -107,7 +107,7 @@ fn make_leader(cluster: &TestCluster, node: usize) {
 #[test]
 fn a_read_of_a_corrupt_record_starts_its_repair() {
     let cluster = TestCluster::new_unstarted(3, 4)
-        .timeouts(Timeouts::Medium)
+        .with_timeouts(Timeouts::Medium)
         .with_args(&["--scrub-period", "0s"])
         .start_all();
     write(&cluster);
@@ -144,7 +144,7 @@ fn a_read_of_a_corrupt_record_starts_its_repair() {
 #[ignore = "long; `.ci/run full` runs it"]
 fn an_unrecoverable_key_stops_the_node_and_it_is_replaced_on_restart() {
     let mut cluster = TestCluster::new_unstarted(3, 4)
-        .timeouts(Timeouts::Short)
+        .with_timeouts(Timeouts::Short)
         .with_args(&["--scrub-period", "0s"])
         .start_all();
     write(&cluster);
@@ -237,13 +237,13 @@ fn corrupt_a_field_on_each_node(cluster: &TestCluster) {
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_backup_waits_for_the_repair_of_a_corrupt_element() {
     let cluster = TestCluster::new_unstarted(3, 1)
-        .timeouts(Timeouts::Medium)
+        .with_timeouts(Timeouts::Medium)
         .with_args(&["--scrub-period", "0s"])
         .start_all();
     corrupt_a_field_on_each_node(&cluster);
     let scratch = tempfile::tempdir().unwrap();
     let backup = scratch.path().join("backup");
-    let done = cluster.command(0, &["backup", backup.to_str().unwrap()]).output().unwrap();
+    let done = cluster.cli_command(0, &["backup", backup.to_str().unwrap()]).output().unwrap();
     assert!(done.status.success(), "{done:?}");
     assert!((0..3).any(|node| cluster.count_in_log(node, "corrupt record found") > 0));
 }
@@ -252,7 +252,7 @@ fn a_backup_waits_for_the_repair_of_a_corrupt_element() {
 #[ignore = "long; `.ci/run full` runs it"]
 fn corrupt_elements_on_all_nodes_and_a_forged_value_are_repaired_in_place() {
     let mut cluster = TestCluster::new_unstarted(3, 1)
-        .timeouts(Timeouts::Medium)
+        .with_timeouts(Timeouts::Medium)
         .with_args(&["--scrub-period", "1s"])
         .start_all();
     corrupt_a_field_on_each_node(&cluster);

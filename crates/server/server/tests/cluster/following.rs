@@ -30,7 +30,7 @@ impl Source {
 
 #[track_caller]
 fn migrate(cluster: &TestCluster, node: usize, words: &[&str]) {
-    let output = cluster.command(node, &[&["migrate"], words].concat()).output().unwrap();
+    let output = cluster.cli_command(node, &[&["migrate"], words].concat()).output().unwrap();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
@@ -80,7 +80,7 @@ fn a_migration_survives_a_leader_change_on_the_target() {
     let source = Source::start();
     let cluster = start();
     let [leader, next, _] = leader_and_followers(&cluster);
-    let mut command = cluster.command(leader, &["migrate", source.site.address(0)]);
+    let mut command = cluster.cli_command(leader, &["migrate", source.site.address(0)]);
     let moving = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     let info = || run_command(&mut connect(&cluster, leader), "INFO replication");
     eventually("it follows nothing", || info().contains("aryavarth_source"));
@@ -96,7 +96,8 @@ fn a_migration_survives_a_leader_change_on_the_target() {
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_sharded_cluster_follows_while_a_node_joins() {
     let source = Source::start();
-    let mut cluster = TestCluster::new_unstarted(3, None).timeouts(Timeouts::Short).start_all();
+    let mut cluster =
+        TestCluster::new_unstarted(3, None).with_timeouts(Timeouts::Short).start_all();
     let mut writer = connect(&source.site, 0);
     let pairs: String = (0..3000).map(|key| format!(" key:{key} {key}")).collect();
     let fields: String = (0..2000).map(|field| format!(" field:{field} {field}")).collect();

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use aryavarth_testkit::cluster::Client;
 use aryavarth_testkit::{
-    Connection, Reply, TIMEOUT, TestCluster, Timeouts, eventually, eventually_some, send_signal,
+    Connection, Reply, TIMEOUT, TestCluster, Timeouts, eventually, send_signal, wait_for_value,
 };
 use tempfile::NamedTempFile;
 
@@ -18,11 +18,11 @@ const BOUND: Duration = Duration::from_secs(20);
 #[test]
 #[ignore = "needs root"]
 fn the_cluster_survives_a_full_disk_and_the_node_recovers_when_space_is_freed() {
-    let cluster = TestCluster::new_unstarted(3, 4).timeouts(Timeouts::Shipped);
+    let cluster = TestCluster::new_unstarted(3, 4).with_timeouts(Timeouts::Shipped);
     let disk = SmallDisk::mount(&cluster.store_path(1), 192);
     let cluster = cluster.start_all();
     let load = LoadGenerator::start(&cluster);
-    load.await_all_written(BOUND);
+    load.wait_for_writes_to_all_keys(BOUND);
     for round in 0..2 {
         disk.fill();
         // A full disk has no visible effect until the log has to grow, so write large values.
@@ -39,11 +39,11 @@ fn the_cluster_survives_a_full_disk_and_the_node_recovers_when_space_is_freed() 
                 filler.send_request(&["SET", &format!("filler:{number}"), &value]);
             }
         }
-        load.await_all_written(BOUND);
+        load.wait_for_writes_to_all_keys(BOUND);
         load.await_replies(200);
-        disk.free();
+        disk.remove_ballast();
         cluster.await_healthy();
-        load.await_all_written(BOUND);
+        load.wait_for_writes_to_all_keys(BOUND);
     }
     load.stop_and_verify(&cluster);
     drop(cluster);
@@ -58,7 +58,7 @@ fn ask_leader(
     words: &[&str],
 ) -> Reply {
     let mut address = cluster.address(0).to_owned();
-    eventually_some(&words[..2.min(words.len())].join(" "), || {
+    wait_for_value(&words[..2.min(words.len())].join(" "), || {
         let connection = match known.remove(&address) {
             Some(connection) => Ok(connection),
             None => Connection::open_with_short_timeout(&address),
@@ -83,7 +83,7 @@ fn ask_leader(
 #[test]
 #[ignore = "needs root"]
 fn disks_that_are_full_at_the_same_time_are_emptied_by_deletes() {
-    let cluster = TestCluster::new_unstarted(3, 2).timeouts(Timeouts::Shipped);
+    let cluster = TestCluster::new_unstarted(3, 2).with_timeouts(Timeouts::Shipped);
     let disks: Vec<_> =
         (0..3).map(|node| SmallDisk::mount(&cluster.store_path(node), 48)).collect();
     let cluster = cluster.start_all();
@@ -190,14 +190,14 @@ impl Drop for SyscallDelay {
 #[test]
 #[ignore = "needs root"]
 fn the_cluster_keeps_serving_when_a_disk_is_slow() {
-    let cluster = TestCluster::new_unstarted(3, 4).timeouts(Timeouts::Shipped).start_all();
+    let cluster = TestCluster::new_unstarted(3, 4).with_timeouts(Timeouts::Shipped).start_all();
     let load = LoadGenerator::start(&cluster);
-    load.await_all_written(BOUND);
+    load.wait_for_writes_to_all_keys(BOUND);
     // First slow down a node that follows most shards, then the node that leads the most.
     let chief = cluster.busiest_leader();
     for node in [(chief + 1) % 3, chief] {
         let slowness = SyscallDelay::delay_syncs(&cluster.pid(node), 150_000);
-        load.await_all_written(BOUND);
+        load.wait_for_writes_to_all_keys(BOUND);
         load.await_replies(100);
         slowness.await_held_up(10);
     }

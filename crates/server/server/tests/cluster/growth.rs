@@ -25,7 +25,8 @@ fn read_all(cluster: &TestCluster, count: u64) {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn shards_are_split_during_writes() {
-    let mut cluster = TestCluster::new_unstarted(3, None).timeouts(Timeouts::Shipped).start_all();
+    let mut cluster =
+        TestCluster::new_unstarted(3, None).with_timeouts(Timeouts::Shipped).start_all();
     let load = LoadGenerator::start(&cluster);
     cluster.await_shards(3);
     load.await_replies(200);
@@ -43,7 +44,7 @@ fn shards_are_split_during_writes() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn nodes_that_all_restart_at_new_addresses_reconnect_through_one_seed_node() {
-    let mut cluster = TestCluster::new_unstarted(5, 5).timeouts(Timeouts::Short).start_all();
+    let mut cluster = TestCluster::new_unstarted(5, 5).with_timeouts(Timeouts::Short).start_all();
     let (code, said) = cluster.run_cluster_command(0, &["replication-factor", "5"]);
     assert_eq!(code, Some(0), "{said}");
     cluster.await_healthy();
@@ -65,8 +66,8 @@ fn nodes_that_all_restart_at_new_addresses_reconnect_through_one_seed_node() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_node_restarts_at_another_address_once_that_is_confirmed() {
-    let mut cluster = TestCluster::new_unstarted(3, 1).timeouts(Timeouts::Short).start_all();
-    let id = cluster.id(1).to_string();
+    let mut cluster = TestCluster::new_unstarted(3, 1).with_timeouts(Timeouts::Short).start_all();
+    let id = cluster.node_id(1).to_string();
     cluster.kill(1);
     write_some(&cluster, 0, 10);
     let elsewhere = TestCluster::new_unstarted(1, 1);
@@ -101,9 +102,9 @@ fn replicas(status: &serde_json::Value, id: u64) -> (Vec<usize>, u64) {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_node_that_is_needed_for_the_copies_leaves_only_by_force() {
-    let mut cluster = TestCluster::new_unstarted(3, 4).timeouts(Timeouts::Short).start_all();
+    let mut cluster = TestCluster::new_unstarted(3, 4).with_timeouts(Timeouts::Short).start_all();
     write_some(&cluster, 0, 100);
-    let id = cluster.id(2);
+    let id = cluster.node_id(2);
     let named = id.to_string();
     let mut asked = Connection::open(cluster.address(1)).unwrap();
     for order in ["DRAIN", "REMOVE"] {
@@ -139,7 +140,7 @@ fn a_node_that_is_needed_for_the_copies_leaves_only_by_force() {
     assert_ne!(cluster.await_exit(2), Some(0));
     // `remove` also accepts `--force` for a node whose replicas are needed.
     let (code, said) =
-        cluster.run_cluster_command(0, &["remove", &cluster.id(1).to_string(), "--force"]);
+        cluster.run_cluster_command(0, &["remove", &cluster.node_id(1).to_string(), "--force"]);
     assert_eq!(code, Some(0), "{said}");
     assert_ne!(cluster.await_exit(1), Some(0));
     read_all(&cluster, 100);
@@ -159,10 +160,10 @@ fn operate(cluster: &TestCluster, words: &[&str]) {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_node_that_is_lost_during_a_drain_costs_no_other_copy() {
-    let mut cluster = TestCluster::new_unstarted(4, 12).timeouts(Timeouts::Short).start_all();
+    let mut cluster = TestCluster::new_unstarted(4, 12).with_timeouts(Timeouts::Short).start_all();
     write_some(&cluster, 0, 100);
-    let lost = cluster.id(2);
-    let drained = cluster.id(3);
+    let lost = cluster.node_id(2);
+    let drained = cluster.node_id(3);
     operate(&cluster, &["drain", &drained.to_string()]);
     cluster.kill(2);
     operate(&cluster, &["remove", &lost.to_string(), "--lost"]);
@@ -183,14 +184,14 @@ fn a_node_that_is_lost_during_a_drain_costs_no_other_copy() {
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_rebuild_does_not_wait_for_a_dead_spare_node() {
     let mut cluster = TestCluster::new_unstarted(3, None)
-        .timeouts(Timeouts::Short)
+        .with_timeouts(Timeouts::Short)
         .with_args(&["--replicated"])
         .start_all();
     write_some(&cluster, 0, 100);
     let [dead_spare, _] = [cluster.add_node(), cluster.add_node()];
     cluster.await_healthy();
-    let lost = cluster.id(2);
-    let dead_id = cluster.id(dead_spare);
+    let lost = cluster.node_id(2);
+    let dead_id = cluster.node_id(dead_spare);
     cluster.kill(dead_spare);
     cluster.kill(2);
     operate(&cluster, &["remove", &lost.to_string(), "--lost"]);
@@ -203,7 +204,7 @@ fn a_rebuild_does_not_wait_for_a_dead_spare_node() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_request_forwarded_to_a_dead_node_has_no_effect() {
-    let mut cluster = TestCluster::new_unstarted(3, 4).timeouts(Timeouts::Short).start_all();
+    let mut cluster = TestCluster::new_unstarted(3, 4).with_timeouts(Timeouts::Short).start_all();
     cluster.await_balanced_leaders();
     let mut one = Connection::open(cluster.address(0)).unwrap();
     let ok = Reply::Simple("OK".to_owned());
@@ -228,7 +229,7 @@ fn a_request_forwarded_to_a_dead_node_has_no_effect() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_forwarded_script_that_ends_with_its_node_runs_at_the_next_leader() {
-    let mut cluster = TestCluster::new_unstarted(3, 4).timeouts(Timeouts::Short).start_all();
+    let mut cluster = TestCluster::new_unstarted(3, 4).with_timeouts(Timeouts::Short).start_all();
     cluster.await_balanced_leaders();
     let mut other = Connection::open(cluster.address(1)).unwrap();
     let mut keys = (0..).map(|number| format!("key:{number}"));

@@ -132,7 +132,7 @@ impl Drop for Writers {
 }
 
 fn transfer(cluster: &TestCluster, to: usize) {
-    let order = format!("CLUSTER TRANSFER ALL {}", cluster.id(to));
+    let order = format!("CLUSTER TRANSFER ALL {}", cluster.node_id(to));
     eventually(&order, || run_command(&mut connect(cluster, to), &order) == "OK");
 }
 
@@ -161,7 +161,7 @@ fn rolling_restarts_of_a_replicated_server_leave_no_outcome_unknown() {
 fn rolling_restarts_of_forwarding_nodes_leave_no_outcome_unknown() {
     restart_all(
         TestCluster::new_unstarted(3, 2)
-            .timeouts(Timeouts::Short)
+            .with_timeouts(Timeouts::Short)
             .with_args(FORWARDING)
             .start_all(),
     );
@@ -169,7 +169,7 @@ fn rolling_restarts_of_forwarding_nodes_leave_no_outcome_unknown() {
 
 #[test]
 fn running_scripts_are_refused_also_through_a_follower() {
-    let cluster = replicated::start_for_endless_scripts();
+    let cluster = replicated::start_without_script_timeout();
     let [leader, follower, next] = leader_and_followers(&cluster);
     let endless = vec!["EVAL", "redis.call('INCR', 'n') while true do end", "1", "n"];
     let mut client = connect(&cluster, follower);

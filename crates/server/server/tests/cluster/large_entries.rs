@@ -62,7 +62,7 @@ fn overtake(cluster: &TestCluster, line: &str, target: &str) -> Reply {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn large_commands_cause_no_elections() {
-    let cluster = TestCluster::new_unstarted(3, 4).timeouts(Timeouts::Shipped).start_all();
+    let cluster = TestCluster::new_unstarted(3, 4).with_timeouts(Timeouts::Shipped).start_all();
     cluster.await_balanced_leaders();
     pin_leaders(&cluster);
     let mut client = leader_of(&cluster, "other{s}");

@@ -14,9 +14,9 @@ const REPLICATED: &[&str] = &["--replicated", "--admin-address", "127.0.0.1:9121
 
 fn start_on(network: Network) -> TestCluster {
     TestCluster::new_unstarted(3, None)
-        .timeouts(Timeouts::Shipped)
+        .with_timeouts(Timeouts::Shipped)
         .with_args(REPLICATED)
-        .on_network(network)
+        .with_network(network)
         .start_all()
 }
 
@@ -109,7 +109,7 @@ fn a_graceful_stop_waits_for_a_follower_behind_a_narrow_link() {
     let lines = cluster.network().lines.as_ref().unwrap();
     [leader, fast]
         .into_iter()
-        .for_each(|from| lines.set(from, slow, LinkCondition::Narrow(250_000)));
+        .for_each(|from| lines.set_condition(from, slow, LinkCondition::Narrow(250_000)));
     // Write 5 MB, which takes the slow follower 20 seconds to receive.
     let mut connection = connect(&cluster, leader);
     let value = "x".repeat(100_000);
@@ -130,7 +130,12 @@ fn restart_with_round_trips(round_trip: Duration, cluster_timeout: &str) {
     let mut cluster = start_on(Network::with_proxies(3));
     await_write(&cluster, 0);
     (0..3).for_each(|node| cluster.kill(node));
-    cluster.network().lines.as_ref().unwrap().set_all(LinkCondition::Late(round_trip / 2));
+    cluster
+        .network()
+        .lines
+        .as_ref()
+        .unwrap()
+        .set_all_conditions(LinkCondition::Late(round_trip / 2));
     let begun = Instant::now();
     for node in 0..3 {
         cluster.configure(node, &["--cluster-timeout", cluster_timeout]);

@@ -80,7 +80,7 @@ impl LoadGenerator {
 
     /// Starts a light workload that uses only the clients that follow redirects, and sleeps for
     /// `pause` after each request.
-    pub fn start_light(cluster: &TestCluster, pause: Duration) -> LoadGenerator {
+    pub fn start_throttled(cluster: &TestCluster, pause: Duration) -> LoadGenerator {
         LoadGenerator::with_clients(
             cluster,
             (0..CLIENTS).map(|_| Client::with_short_timeouts(cluster.addresses())).collect(),
@@ -115,7 +115,7 @@ impl LoadGenerator {
     }
 
     /// Waits until every key has been written again, which shows that all shards are available.
-    pub fn await_all_written(&self, within: Duration) {
+    pub fn wait_for_writes_to_all_keys(&self, within: Duration) {
         let mut waited = Stopwatch::begin();
         let since = now();
         loop {

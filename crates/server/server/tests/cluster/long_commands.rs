@@ -72,7 +72,8 @@ impl Work {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn no_write_is_lost_beside_long_commands_while_shards_are_split_and_nodes_die() {
-    let mut cluster = TestCluster::new_unstarted(3, None).timeouts(Timeouts::Short).start_all();
+    let mut cluster =
+        TestCluster::new_unstarted(3, None).with_timeouts(Timeouts::Short).start_all();
     let work = Arc::new(Work::default());
     let mut threads = Vec::new();
     let items: Vec<String> = (0..LENGTH).map(|item| item.to_string()).collect();

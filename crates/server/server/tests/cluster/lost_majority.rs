@@ -56,7 +56,7 @@ fn recover(mut cluster: TestCluster, meanwhile: impl FnOnce(&mut TestCluster)) {
 #[test]
 fn a_sharded_cluster_continues_from_its_last_node() {
     let cluster = TestCluster::new_unstarted(3, None)
-        .timeouts(Timeouts::Short)
+        .with_timeouts(Timeouts::Short)
         .with_args(&["--routing", "forward"])
         .start_all();
     // Wait for the initial splits first, because shards are not split while a node is down.
@@ -83,7 +83,7 @@ fn a_removed_node_is_recovered_and_ends_the_nodes_that_have_forgotten_it() {
     cluster.start_node(1);
     let heir = cluster.add_node();
     cluster.await_healthy();
-    let removed = cluster.id(2);
+    let removed = cluster.node_id(2);
     cluster.kill(2);
     let remove = ["remove", &removed.to_string(), "--lost"];
     eventually("it counts as lost", || cluster.run_cluster_command(0, &remove).0 == Some(0));
@@ -97,7 +97,7 @@ fn a_removed_node_is_recovered_and_ends_the_nodes_that_have_forgotten_it() {
     [0, 1, heir].into_iter().for_each(|node| cluster.kill(node));
 
     // The removed node has never heard of the only survivor, so it needs that address to join.
-    cluster.set_join(Some(cluster.peer_address(spare).to_owned()));
+    cluster.set_join_address(Some(cluster.peer_address(spare).to_owned()));
     cluster.start_node(2);
     cluster.await_log(2, "is no longer a member", 1);
     let (_, plan) = cluster.run_cluster_command(spare, &["recover"]);
@@ -109,7 +109,7 @@ fn a_removed_node_is_recovered_and_ends_the_nodes_that_have_forgotten_it() {
 
     // Restart the lost nodes while the survivors are down, and have them remove the last survivor
     // they know from their membership.
-    let forgotten = cluster.id(spare).to_string();
+    let forgotten = cluster.node_id(spare).to_string();
     [2, spare].into_iter().for_each(|node| cluster.kill(node));
     [0, 1, heir].into_iter().for_each(|node| cluster.start_node(node));
     let remove = ["remove", &forgotten, "--lost"];

@@ -37,7 +37,7 @@ impl Servers {
     /// that its output contains `part`.
     #[track_caller]
     fn migrate(&self, words: &[&str], code: i32, part: &str) {
-        let output = self.sites.command(NEW, &[&["migrate"], words].concat()).output().unwrap();
+        let output = self.sites.cli_command(NEW, &[&["migrate"], words].concat()).output().unwrap();
         let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
         assert!(
             output.status.code() == Some(code) && said.contains(part),
@@ -93,9 +93,9 @@ fn a_restart_after_a_migration_does_not_resume_replication() {
     };
     let new = start();
     assert!(
-        sites.command(NEW, &["migrate", sites.address(OLD)]).output().unwrap().status.success()
+        sites.cli_command(NEW, &["migrate", sites.address(OLD)]).output().unwrap().status.success()
     );
-    let finish = || sites.command(NEW, &["migrate", "finish"]).output().unwrap();
+    let finish = || sites.cli_command(NEW, &["migrate", "finish"]).output().unwrap();
     let refusal = String::from_utf8(finish().stderr).unwrap();
     assert!(refusal.contains("replicaof: cannot remove it from"), "{refusal}");
     assert!(matches!(ask(OLD, &["INCR", "count"]), Reply::Integer(1)));

@@ -313,7 +313,7 @@ fn replacing_all_data_leaves_a_gap_that_cannot_be_restored() {
 
     // Roll the running server back to an earlier point in its own backup.
     let words = ["restore", bucket.url, "--until", &before, "--replace"];
-    let ended = site.command(0, &words).output().unwrap();
+    let ended = site.cli_command(0, &words).output().unwrap();
     assert!(ended.status.success(), "{ended:?}");
     assert_replies(&mut client, &[("MGET a b c d", "[old old nil nil]")]);
     bucket.await_restore_point();
@@ -438,7 +438,7 @@ fn assert_restored(bucket: &Bucket, moments: &[(String, Vec<String>)]) {
 fn the_next_leader_continues_the_backup() {
     let bucket = Bucket::new();
     let mut cluster = TestCluster::new_unstarted(3, None)
-        .timeouts(Timeouts::Short)
+        .with_timeouts(Timeouts::Short)
         .with_args(bucket.settings(&["--replicated"]))
         .start_all();
     let mut moments = vec![record_restore_point(&cluster, &bucket)];
@@ -459,7 +459,7 @@ fn the_next_leader_continues_the_backup() {
 fn all_shards_are_restored_to_the_same_timestamp_across_splits() {
     let bucket = Bucket::new();
     let mut cluster = TestCluster::new_unstarted(3, None)
-        .timeouts(Timeouts::Short)
+        .with_timeouts(Timeouts::Short)
         .with_args(bucket.settings(&["--backup-every", "3s"]))
         .start_all();
     let shards =

@@ -4,9 +4,7 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use aryavarth_testkit::{
-    Connection, TestCluster, Timeouts, eventually, eventually_some, free_port,
-};
+use aryavarth_testkit::{Connection, TestCluster, Timeouts, eventually, free_port, wait_for_value};
 use serde_json::Value;
 
 use crate::replicated::{connect, leader_and_followers, run_command};
@@ -33,7 +31,7 @@ fn host_of(cluster: &TestCluster) -> String {
 impl Operator {
     fn start() -> Operator {
         let mut cluster = TestCluster::new_unstarted(3, None)
-            .timeouts(Timeouts::Short)
+            .with_timeouts(Timeouts::Short)
             .with_args(&["--replicated"]);
         let host = host_of(&cluster);
         let admin_addresses =
@@ -75,7 +73,7 @@ impl Operator {
     /// terminology each time.
     #[track_caller]
     fn await_status(&self, node: usize, expected: &str) -> String {
-        eventually_some(expected, || {
+        wait_for_value(expected, || {
             let status = self.run(node, "status");
             self.run(node, "status --json");
             for path in ["/readyz", "/status", "/api/events"] {
@@ -95,7 +93,8 @@ impl Operator {
 fn operators_never_read_of_shards_or_the_meta_group() {
     let mut operator = Operator::start();
     let [first, second, third] = leader_and_followers(&operator.cluster);
-    let [first_id, second_id, third_id] = [first, second, third].map(|it| operator.cluster.id(it));
+    let [first_id, second_id, third_id] =
+        [first, second, third].map(|it| operator.cluster.node_id(it));
     let status = operator.await_status(second, ": ok\n");
     assert_eq!(
         [" leader ", " follower "].map(|role| status.matches(role).count()),

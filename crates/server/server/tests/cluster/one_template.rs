@@ -4,19 +4,19 @@
 use std::process::{Command, Stdio};
 use std::sync::Barrier;
 
-use aryavarth_testkit::{Connection, Reply, TestCluster, Timeouts, eventually, eventually_some};
+use aryavarth_testkit::{Connection, Reply, TestCluster, Timeouts, eventually, wait_for_value};
 
 /// Configures, but does not start, three nodes that list each other in their `join` setting.
 fn template() -> TestCluster {
-    let mut cluster = TestCluster::new_unstarted(3, None).timeouts(Timeouts::Medium);
+    let mut cluster = TestCluster::new_unstarted(3, None).with_timeouts(Timeouts::Medium);
     let peers: Vec<&str> = (0..3).map(|node| cluster.peer_address(node)).collect();
-    cluster.set_join(Some(peers.join(",")));
+    cluster.set_join_address(Some(peers.join(",")));
     cluster
 }
 
 /// Runs `cluster init`, retrying for as long as it fails because a node was too slow to confirm.
 fn init(cluster: &TestCluster, node: usize, options: &[&str]) -> (Option<i32>, String) {
-    eventually_some("all nodes confirm", || {
+    wait_for_value("all nodes confirm", || {
         let (code, said) = cluster.run_cluster_command(node, &[&["init"], options].concat());
         (!said.contains("must confirm")).then_some((code, said))
     })
@@ -58,7 +58,7 @@ fn init_bootstraps_once_and_only_if_no_node_has_a_cluster() {
     cluster.start_node(1);
     assert_refused(cluster.run_cluster_command(1, &["init"]), "must confirm");
     cluster.kill(1);
-    let mut cluster = cluster.node_lost_after("1h");
+    let mut cluster = cluster.with_node_loss_timeout("1h");
     [0, 2].into_iter().for_each(|node| cluster.start_node(node));
     cluster.await_status(0, "the founder is not missed", |status| {
         status["nodes"][0]["sight"] == "unreachable" && !status["meta_leader"].is_null()
@@ -70,7 +70,7 @@ fn init_bootstraps_once_and_only_if_no_node_has_a_cluster() {
     let (code, said) = cluster.run_cluster_command(0, &["remove", "1", "--lost"]);
     assert_eq!(code, Some(0), "{said}");
     cluster.await_healthy();
-    assert_eq!((cluster.id(1), bootstrap_count(&cluster)), (4, 1));
+    assert_eq!((cluster.node_id(1), bootstrap_count(&cluster)), (4, 1));
 }
 
 #[test]
@@ -120,11 +120,11 @@ fn an_unresolvable_name_prevents_bootstrapping_but_not_joining() {
     let mut cluster = TestCluster::new_unstarted(2, 1);
     let join =
         format!("{} {} node-2.invalid:16379", cluster.peer_address(0), cluster.peer_address(1));
-    cluster.set_join(Some(join));
+    cluster.set_join_address(Some(join));
     cluster.start_node(1);
     cluster.await_log(1, "node-2.invalid", 1);
     assert_refused(cluster.run_cluster_command(1, &["init"]), "must confirm");
-    cluster.set_join(None);
+    cluster.set_join_address(None);
     cluster.start_node(0);
     cluster.await_healthy();
 }

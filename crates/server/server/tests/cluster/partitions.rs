@@ -37,26 +37,26 @@ fn assert_silent(cluster: &TestCluster, node: usize) {
 fn a_partitioned_leader_stops_serving_and_the_majority_continues() {
     let network = Network::new(3);
     let cluster = TestCluster::new_unstarted(3, 4)
-        .timeouts(Timeouts::Shipped)
-        .on_network(network)
+        .with_timeouts(Timeouts::Shipped)
+        .with_network(network)
         .start_all();
     let load = LoadGenerator::start(&cluster);
-    load.await_all_written(BOUND);
+    load.wait_for_writes_to_all_keys(BOUND);
     let chief = cluster.busiest_leader();
     let pairs: Vec<_> =
         (0..3).filter(|other| *other != chief).map(|other| (chief, other)).collect();
     cluster.network().partition(&pairs);
-    load.await_all_written(BOUND);
+    load.wait_for_writes_to_all_keys(BOUND);
     std::thread::sleep(LEASE);
     assert_silent(&cluster, chief);
     cluster.network().heal(&pairs);
     cluster.await_healthy();
-    load.await_all_written(BOUND);
+    load.wait_for_writes_to_all_keys(BOUND);
     // Disconnect the leader from the network entirely, so that clients cannot reach it either.
     let chief = cluster.busiest_leader();
-    cluster.network().unplug(chief);
-    load.await_all_written(BOUND);
-    cluster.network().plug(chief);
+    cluster.network().disconnect_host(chief);
+    load.wait_for_writes_to_all_keys(BOUND);
+    cluster.network().reconnect_host(chief);
     load.stop_and_verify(&cluster);
 }
 
@@ -65,23 +65,23 @@ fn a_partitioned_leader_stops_serving_and_the_majority_continues() {
 fn the_cluster_survives_a_one_way_partition_of_the_leader() {
     let network = Network::new(3);
     let cluster = TestCluster::new_unstarted(3, 4)
-        .timeouts(Timeouts::Shipped)
-        .on_network(network)
+        .with_timeouts(Timeouts::Shipped)
+        .with_network(network)
         .start_all();
     let load = LoadGenerator::start(&cluster);
-    load.await_all_written(BOUND);
+    load.wait_for_writes_to_all_keys(BOUND);
     // Drop the leader's outgoing messages, while it still receives those of the other nodes.
     let chief = cluster.busiest_leader();
     let others: Vec<usize> = (0..3).filter(|other| *other != chief).collect();
     others.iter().for_each(|other| cluster.network().cut_link(chief, *other));
-    load.await_all_written(BOUND);
+    load.wait_for_writes_to_all_keys(BOUND);
     others.iter().for_each(|other| cluster.network().restore_link(chief, *other));
     cluster.await_healthy();
     // Drop the leader's incoming messages, while the other nodes still receive the ones it sends.
     let chief = cluster.busiest_leader();
     let others: Vec<usize> = (0..3).filter(|other| *other != chief).collect();
     others.iter().for_each(|other| cluster.network().cut_link(*other, chief));
-    load.await_all_written(BOUND);
+    load.wait_for_writes_to_all_keys(BOUND);
     others.iter().for_each(|other| cluster.network().restore_link(*other, chief));
     load.stop_and_verify(&cluster);
 }
@@ -91,8 +91,8 @@ fn the_cluster_survives_a_one_way_partition_of_the_leader() {
 fn a_node_leads_if_a_majority_receives_its_messages() {
     let network = Network::new(5);
     let cluster = TestCluster::new_unstarted(5, 2)
-        .timeouts(Timeouts::Shipped)
-        .on_network(network)
+        .with_timeouts(Timeouts::Shipped)
+        .with_network(network)
         .start_all();
     let reply = Connection::open(cluster.address(0)).unwrap().query(&[
         "CLUSTER",
@@ -106,14 +106,14 @@ fn a_node_leads_if_a_majority_receives_its_messages() {
             && shards.all(|shard| shard["voters"].as_array().unwrap().len() == 5)
     });
     let load = LoadGenerator::start(&cluster);
-    load.await_all_written(BOUND);
+    load.wait_for_writes_to_all_keys(BOUND);
     // Create a bridge partition: two halves cannot reach each other, but one node can reach both.
     let bridge = [(0, 3), (0, 4), (1, 3), (1, 4)];
     cluster.network().partition(&bridge);
-    load.await_all_written(BOUND);
+    load.wait_for_writes_to_all_keys(BOUND);
     cluster.network().heal(&bridge);
     cluster.await_healthy();
-    load.await_all_written(BOUND);
+    load.wait_for_writes_to_all_keys(BOUND);
     // The leader can reach only one node, which in turn can reach two more. Those three form a
     // majority and must elect a new leader, even though one of them still hears from the old
     // leader. The fifth node is isolated.
@@ -129,7 +129,7 @@ fn a_node_leads_if_a_majority_receives_its_messages() {
         (other, alone),
     ];
     cluster.network().partition(&line);
-    load.await_all_written(BOUND);
+    load.wait_for_writes_to_all_keys(BOUND);
     std::thread::sleep(LEASE);
     assert_silent(&cluster, alone);
     cluster.network().heal(&line);

@@ -92,8 +92,9 @@ struct Victim {
 impl Victim {
     fn new(nodes: usize) -> Victim {
         let network = Network::with_proxies(nodes);
-        let cluster =
-            TestCluster::new_unstarted(nodes, 4).timeouts(Timeouts::Shipped).on_network(network);
+        let cluster = TestCluster::new_unstarted(nodes, 4)
+            .with_timeouts(Timeouts::Shipped)
+            .with_network(network);
         let disk = SmallDisk::mount(&cluster.store_path(nodes - 1), 192);
         Victim { cluster: cluster.start_all(), disk, slow: None, nodes }
     }
@@ -107,8 +108,8 @@ impl Victim {
     fn set(&self, node: usize, asks: Option<LinkCondition>, is_asked: Option<LinkCondition>) {
         let lines = self.cluster.network().lines.as_ref().unwrap();
         for other in self.others(node) {
-            asks.into_iter().for_each(|weather| lines.set(node, other, weather));
-            is_asked.into_iter().for_each(|weather| lines.set(other, node, weather));
+            asks.into_iter().for_each(|weather| lines.set_condition(node, other, weather));
+            is_asked.into_iter().for_each(|weather| lines.set_condition(other, node, weather));
         }
     }
 
@@ -124,12 +125,12 @@ impl Victim {
             Fault::Alone => self.set(node, dead, dead),
             Fault::Mute => self.set(node, dead, None),
             Fault::Deaf => self.set(node, None, dead),
-            Fault::Unplugged => self.cluster.network().unplug(node),
+            Fault::Unplugged => self.cluster.network().disconnect_host(node),
             Fault::Pair => {
                 let lines = self.cluster.network().lines.as_ref().unwrap();
                 let other = (node + 1) % self.nodes;
-                lines.set(node, other, LinkCondition::Dead);
-                lines.set(other, node, LinkCondition::Dead);
+                lines.set_condition(node, other, LinkCondition::Dead);
+                lines.set_condition(other, node, LinkCondition::Dead);
             }
             Fault::Weather(weather) => self.set(node, Some(weather), Some(weather)),
             Fault::FullDisk => self.disk.fill(),
@@ -144,10 +145,16 @@ impl Victim {
             Fault::Kill | Fault::Restart => self.cluster.start_node(node),
             Fault::Pause => self.cluster.signal(node, "-CONT"),
             Fault::KillAll => (0..self.nodes).for_each(|node| self.cluster.start_node(node)),
-            Fault::Unplugged => self.cluster.network().plug(node),
-            Fault::FullDisk => self.disk.free(),
+            Fault::Unplugged => self.cluster.network().reconnect_host(node),
+            Fault::FullDisk => self.disk.remove_ballast(),
             Fault::SlowDisk => self.slow = None,
-            _ => self.cluster.network().lines.as_ref().unwrap().set_all(LinkCondition::Clear),
+            _ => self
+                .cluster
+                .network()
+                .lines
+                .as_ref()
+                .unwrap()
+                .set_all_conditions(LinkCondition::Clear),
         }
     }
 }
@@ -173,7 +180,7 @@ fn faults_at_random() {
         let mut victim = Victim::new(nodes);
         let load = LoadGenerator::start(&victim.cluster);
         for _ in 0..ROUNDS {
-            load.await_all_written(BOUND);
+            load.wait_for_writes_to_all_keys(BOUND);
             let faults = faults(&mut random, nodes);
             let lasts = Duration::from_millis(300 + 100 * random.u64(..30));
             report(&format!("{:?}, {nodes} nodes, for {lasts:?}: {faults:?}", begun.elapsed()));
@@ -184,7 +191,7 @@ fn faults_at_random() {
                 break;
             }
         }
-        load.await_all_written(BOUND);
+        load.wait_for_writes_to_all_keys(BOUND);
         load.stop_and_verify(&victim.cluster);
         nodes = 8 - nodes;
     }

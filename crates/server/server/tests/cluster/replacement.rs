@@ -110,7 +110,7 @@ fn a_sharded_cluster_loses_a_node() {
     let phases = ["removing", "moving", "removing", "moving", "removing", "moving"];
     let next = std::cell::Cell::new(0);
     survives(
-        TestCluster::new_unstarted(3, None).timeouts(Timeouts::Short).start_all(),
+        TestCluster::new_unstarted(3, None).with_timeouts(Timeouts::Short).start_all(),
         |_| next.replace(next.get() + 1) % 3,
         &phases,
     );
@@ -123,7 +123,7 @@ fn a_multi_shard_backup_is_unaffected_by_a_concurrent_data_replacement() {
     let value = "x".repeat(1 << 20);
     (0..KEYS).for_each(|key| assert_eq!(reply(&cluster, &["SET", &key.to_string(), &value]), "OK"));
     let target = directory.path().join("backup");
-    let mut command = cluster.command(0, &["backup", target.to_str().unwrap()]);
+    let mut command = cluster.cli_command(0, &["backup", target.to_str().unwrap()]);
     let backup = command.stdout(Stdio::piped()).spawn().unwrap();
     eventually("no backup begins", || cluster.count_in_log(0, "backup of shards started") > 0);
     send_signal(&backup.id().to_string(), "-STOP");

@@ -105,7 +105,7 @@ fn a_replica_gets_the_writes_of_every_leader() {
 #[test]
 fn a_replica_resumes_from_the_change_stream_of_each_leader() {
     let mut cluster = TestCluster::new_unstarted(3, None)
-        .timeouts(Timeouts::Medium)
+        .with_timeouts(Timeouts::Medium)
         .with_args(&["--replicated", "--changes-keep", "1h"])
         .start_all();
     let [leader, next, last] = leader_and_followers(&cluster);

@@ -15,11 +15,11 @@ pub fn start() -> TestCluster {
 }
 
 pub fn start_with(timeouts: Timeouts) -> TestCluster {
-    TestCluster::new_unstarted(3, None).timeouts(timeouts).with_args(REPLICATED).start_all()
+    TestCluster::new_unstarted(3, None).with_timeouts(timeouts).with_args(REPLICATED).start_all()
 }
 
 /// Starts a replicated server whose script time limit is so high that no script reaches it.
-pub fn start_for_endless_scripts() -> TestCluster {
+pub fn start_without_script_timeout() -> TestCluster {
     TestCluster::new_unstarted(3, None)
         .with_args(&["--replicated", "--busy-reply-threshold", "3600000"])
         .start_all()
@@ -276,7 +276,7 @@ fn no_write_is_lost_when_the_leader_is_killed_or_paused() {
     cluster.await_healthy();
     let [leader, ..] = leader_and_followers(&cluster);
     cluster.signal(leader, "-STOP");
-    load.await_all_written(TIMEOUT);
+    load.wait_for_writes_to_all_keys(TIMEOUT);
     cluster.signal(leader, "-CONT");
     load.await_replies(200);
     load.stop_and_verify(&cluster);
@@ -395,7 +395,7 @@ fn a_single_server_becomes_replicated_and_then_sharded() {
     assert_eq!(cluster.run_cluster_command(0, &["enable-sharding"]).0, Some(0));
     cluster.await_shards(3);
     cluster.await_healthy();
-    assert_eq!(cluster.command(1, &["get", "b"]).output().unwrap().stdout, b"2\n");
+    assert_eq!(cluster.cli_command(1, &["get", "b"]).output().unwrap().stdout, b"2\n");
 
     cluster = cluster.with_args(REPLICATED);
     cluster.kill(2);
@@ -413,7 +413,7 @@ fn a_backup_is_made_and_restored_through_a_follower() {
     let directory = tempfile::tempdir().unwrap();
     let backup = directory.path().join("backup").display().to_string();
     let run = |words: &[&str]| {
-        let ended = cluster.command(follower, words).output().unwrap();
+        let ended = cluster.cli_command(follower, words).output().unwrap();
         assert!(ended.status.success(), "{ended:?}");
     };
     run(&["backup", &backup]);
@@ -424,7 +424,7 @@ fn a_backup_is_made_and_restored_through_a_follower() {
 
 #[test]
 fn a_script_is_killed_through_the_follower_at_which_it_began() {
-    let cluster = start_for_endless_scripts();
+    let cluster = start_without_script_timeout();
     let [_, follower, _] = leader_and_followers(&cluster);
     let endless = vec!["EVAL_RO", "while true do end", "1", "key"];
     // The plain script runs on the follower, whereas the one inside a transaction runs on the
@@ -447,7 +447,7 @@ fn an_interrupted_replacement_continues_beside_the_rdb_file_of_the_old_store() {
     let mut cluster = TestCluster::new_unstarted(3, None).with_args(REPLICATED);
     cluster.configure(2, &["--save", "3600 1"]);
     let mut cluster = cluster.start_all();
-    let old_id = cluster.id(2);
+    let old_id = cluster.node_id(2);
     let directory = cluster.store_path(2);
     assert_eq!(cluster.stop(2), Some(0));
     assert!(directory.join("dump.rdb").exists());
@@ -462,7 +462,7 @@ fn an_interrupted_replacement_continues_beside_the_rdb_file_of_the_old_store() {
     std::fs::rename(directory.join("segments"), aside.join("segments")).unwrap();
     cluster.start_node(2);
     cluster.await_healthy();
-    assert_ne!(cluster.id(2), old_id);
+    assert_ne!(cluster.node_id(2), old_id);
 }
 
 #[test]

@@ -81,8 +81,9 @@ fn a_new_password_and_a_deletion_hold_at_each_node_and_after_a_failover() {
 fn shared_settings_change_atomically_and_node_settings_stay_local() {
     let directory = tempfile::tempdir().unwrap();
     let file = |node: usize| directory.path().join(format!("{node}.toml"));
-    let mut cluster =
-        TestCluster::new_unstarted(3, None).timeouts(Timeouts::Medium).with_args(&["--replicated"]);
+    let mut cluster = TestCluster::new_unstarted(3, None)
+        .with_timeouts(Timeouts::Medium)
+        .with_args(&["--replicated"]);
     for node in 0..3 {
         std::fs::write(file(node), "timeout = 100\n").unwrap();
         cluster.configure(node, &["--config", file(node).to_str().unwrap()]);
@@ -204,8 +205,9 @@ fn deleted_users_take_no_room_and_stay_deleted() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_new_node_gets_the_users_and_closes_earlier_connections() {
-    let mut cluster =
-        TestCluster::new_unstarted(2, None).timeouts(Timeouts::Short).with_args(&["--replicated"]);
+    let mut cluster = TestCluster::new_unstarted(2, None)
+        .with_timeouts(Timeouts::Short)
+        .with_args(&["--replicated"]);
     cluster.start_node(0);
     cluster.await_healthy();
     assert_eq!(

@@ -151,9 +151,9 @@ fn a_revocation_overtakes_and_cancels_the_long_commands_of_its_user() {
 #[ignore = "needs root"]
 fn a_node_that_is_cut_off_keeps_its_users_but_lets_them_change_nothing() {
     let cluster = TestCluster::new_unstarted(3, None)
-        .timeouts(Timeouts::Shipped)
+        .with_timeouts(Timeouts::Shipped)
         .with_args(&["--replicated"])
-        .on_network(Network::new(3))
+        .with_network(Network::new(3))
         .start_all();
     let [leader, follower, other] = leader_and_followers(&cluster);
     assert_eq!(change_cluster_config(&cluster, leader, CREATE), "OK");

@@ -39,7 +39,7 @@ fn roll_back_disk(cluster: &mut TestCluster, node: usize, load: &LoadGenerator) 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_rolled_back_node_exits_if_replacement_is_disabled() {
-    let mut cluster = TestCluster::new_unstarted(3, 4).timeouts(Timeouts::Short).start_all();
+    let mut cluster = TestCluster::new_unstarted(3, 4).with_timeouts(Timeouts::Short).start_all();
     let load = LoadGenerator::start(&cluster);
     roll_back_disk(&mut cluster, 1, &load);
     let mut serve =
@@ -60,11 +60,11 @@ fn a_rolled_back_node_exits_if_replacement_is_disabled() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_node_with_writes_that_the_cluster_lost_exits_and_stays_readable() {
-    let mut cluster = TestCluster::new_unstarted(3, 4).timeouts(Timeouts::Short).start_all();
+    let mut cluster = TestCluster::new_unstarted(3, 4).with_timeouts(Timeouts::Short).start_all();
     let write = |cluster: &TestCluster, name: &str| {
         for number in 0..200 {
             let key = format!("{name}:{number}");
-            let done = cluster.command(0, &["set", &key, name]).output().unwrap();
+            let done = cluster.cli_command(0, &["set", &key, name]).output().unwrap();
             assert!(done.status.success(), "{done:?}");
         }
     };
@@ -81,7 +81,7 @@ fn a_node_with_writes_that_the_cluster_lost_exits_and_stays_readable() {
     std::fs::remove_dir_all(&store).unwrap();
     std::fs::rename(&image, &store).unwrap();
     (1..3).for_each(|node| cluster.start_node(node));
-    let set = cluster.command(1, &["set", "third", "value"]).output().unwrap();
+    let set = cluster.cli_command(1, &["set", "third", "value"]).output().unwrap();
     assert!(set.status.success(), "{set:?}");
     cluster.allow_exit(1);
     for _ in 0..2 {
@@ -107,6 +107,6 @@ fn a_node_with_writes_that_the_cluster_lost_exits_and_stays_readable() {
             assert_eq!(cluster.await_exit(1), REFUSED, "{}", cluster.log(1));
             cluster.start_node(1);
         }
-        cluster.command(1, &["get", "third"]).output().unwrap().stdout == b"value\n"
+        cluster.cli_command(1, &["get", "third"]).output().unwrap().stdout == b"value\n"
     });
 }

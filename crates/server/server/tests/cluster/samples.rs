@@ -23,7 +23,7 @@ use aryavarth_testkit::cluster::Client;
 use aryavarth_testkit::{Connection, TestCluster, Timeouts};
 use xxhash_rust::xxh3::xxh3_64;
 
-use crate::all_types::{run_command, without_deadlines};
+use crate::all_types::{mask_expiry_times, run_command};
 use crate::replicated;
 
 const NODES: usize = 3;
@@ -51,9 +51,9 @@ impl Shape {
         match self {
             Shape::Single => TestCluster::new_unstarted(1, None),
             Shape::Replicated => TestCluster::new_unstarted(NODES, None)
-                .timeouts(Timeouts::Medium)
+                .with_timeouts(Timeouts::Medium)
                 .with_args(&["--replicated"]),
-            Shape::Sharded => TestCluster::new_unstarted(NODES, 2).timeouts(Timeouts::Medium),
+            Shape::Sharded => TestCluster::new_unstarted(NODES, 2).with_timeouts(Timeouts::Medium),
         }
     }
 
@@ -95,7 +95,7 @@ fn unpack(sample: &Path, site: &TestCluster) {
 
 /// Runs a read command and formats it, together with its reply, as a line of `contents.txt`.
 fn answer(client: &mut Client, read: &str) -> String {
-    let reply = without_deadlines(&run_command(client, read));
+    let reply = mask_expiry_times(&run_command(client, read));
     let beginning: String = reply.chars().take(SHOWN_CHARACTERS).collect();
     let beginning = beginning.escape_debug();
     match reply.chars().count() > SHOWN_CHARACTERS {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use aryavarth_testkit::cluster::{Client, Outcome};
 use aryavarth_testkit::{
-    Connection, Reply, TestCluster, Timeouts, eventually, eventually_some, free_port,
+    Connection, Reply, TestCluster, Timeouts, eventually, free_port, wait_for_value,
 };
 
 use crate::replicated::{assert_replies, connect, run_command};
@@ -16,7 +16,7 @@ const CLUSTER_COMMANDS: [&str; 5] =
     ["CLUSTER SLOTS", "CLUSTER NODES", "CLUSTER SHARDS", "READONLY", "ASKING"];
 
 fn planned() -> TestCluster {
-    TestCluster::new_unstarted(3, 2).timeouts(Timeouts::Medium)
+    TestCluster::new_unstarted(3, 2).with_timeouts(Timeouts::Medium)
 }
 
 fn filled() -> TestCluster {
@@ -38,7 +38,7 @@ fn fill(planned: TestCluster) -> TestCluster {
 }
 
 fn transfer(cluster: &TestCluster, shard: &str, node: usize) {
-    let id = cluster.id(node).to_string();
+    let id = cluster.node_id(node).to_string();
     eventually("the shard moves", || {
         cluster.run_cluster_command(0, &["transfer", shard, &id]).0 == Some(0)
     });
@@ -51,7 +51,7 @@ fn page(node: &mut Connection, cursor: &str, keys: &mut BTreeSet<Vec<u8>>) -> Op
         Reply::Bulk(bytes) => bytes.clone(),
         other => panic!("{other:?}"),
     };
-    eventually_some("a page", || match node.query(&["SCAN", cursor]).unwrap() {
+    wait_for_value("a page", || match node.query(&["SCAN", cursor]).unwrap() {
         Reply::Array(parts) => {
             let Reply::Array(found) = &parts[1] else { panic!("{parts:?}") };
             keys.extend(found.iter().map(bytes));
@@ -86,7 +86,7 @@ fn an_export_during_handovers_has_all_keys_or_fails() {
     std::thread::scope(|scope| {
         let handovers = scope.spawn(|| (0..18).for_each(|it| transfer(&cluster, "all", it % 3)));
         for node in (0..3).cycle().take_while(|_| !handovers.is_finished()) {
-            let output = cluster.command(node, &["export", "-"]).output().unwrap();
+            let output = cluster.cli_command(node, &["export", "-"]).output().unwrap();
             if output.status.success() {
                 assert_eq!(String::from_utf8_lossy(&output.stdout).matches("key:").count(), KEYS);
                 complete += 1;
@@ -159,7 +159,7 @@ fn a_plain_client_gets_all_keys_or_an_error() {
         assert_replies(&mut plain, &[("RESET", "RESET"), ("DBSIZE", "60")]);
     }
     assert_replies(&mut connect(&cluster, 0), &[("CONFIG SET routing forward", "OK")]);
-    assert_eq!(cluster.command(2, &["count"]).output().unwrap().stdout, b"60\n");
+    assert_eq!(cluster.cli_command(2, &["count"]).output().unwrap().stdout, b"60\n");
     run_command(&mut plain, "CLUSTER NODES");
     assert_replies(&mut plain, &[("FLUSHALL", "OK"), ("RESET", "RESET"), ("DBSIZE", "0")]);
     (0..2).for_each(|node| cluster.kill(node));
@@ -204,7 +204,10 @@ fn the_port_decides_whether_a_client_gets_all_keys() {
     assert!(run_command(&mut connect(&cluster, 2), "GET key:1").starts_with("MOVED"));
     let count = |node| run_command(&mut connect(&cluster, node), "DBSIZE").parse::<usize>().ok();
     eventually("each key counts once", || (0..3).map(count).sum::<Option<usize>>() == Some(KEYS));
-    assert_eq!(TestCluster::command_at(&address, &["count"]).output().unwrap().stdout, b"60\n");
+    assert_eq!(
+        TestCluster::cli_command_for_addresses(&address, &["count"]).output().unwrap().stdout,
+        b"60\n"
+    );
     run_command(&mut plain, "CLUSTER NODES");
     assert_replies(&mut plain, &[("FLUSHALL", "OK"), ("DBSIZE", "0")]);
 }

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use aryavarth_testkit::cluster::{Client, Outcome};
 use aryavarth_testkit::{
-    Connection, Reply, TIMEOUT, TestCluster, TestServer, Timeouts, eventually, eventually_some,
+    Connection, Reply, TIMEOUT, TestCluster, TestServer, Timeouts, eventually, wait_for_value,
 };
 
 use crate::replicated::{
@@ -45,7 +45,7 @@ fn fill(cluster: &TestCluster) {
 fn answer(cluster: &TestCluster, node: usize, line: &str) -> String {
     let words: Vec<&str> = line.split(' ').collect();
     let reply = || connect(cluster, node).query(&words).ok().filter(|reply| !reply.has_error());
-    reply_text(&eventually_some(line, reply))
+    reply_text(&wait_for_value(line, reply))
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn a_new_leader_that_has_got_a_snapshot_finds_all_writes() {
     eventually("no snapshot arrives", || cluster.count_in_log(behind, "snapshot installed") > 0);
     cluster.await_healthy();
 
-    let id = cluster.id(behind).to_string();
+    let id = cluster.node_id(behind).to_string();
     eventually("the leader stays", || {
         cluster.run_cluster_command(third, &["transfer", "1", &id]).0 == Some(0)
     });
@@ -110,7 +110,7 @@ fn read_cursor(connection: &mut Connection) -> Vec<String> {
 
 #[test]
 fn shards_answer_as_a_single_server() {
-    let cluster = TestCluster::new_unstarted(3, 3).timeouts(Timeouts::Medium).start_all();
+    let cluster = TestCluster::new_unstarted(3, 3).with_timeouts(Timeouts::Medium).start_all();
     let server = TestServer::new().start();
     let mut single = server.client();
     (0..BOOKS)
@@ -168,7 +168,8 @@ fn shards_answer_as_a_single_server() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_search_during_splits_and_a_failover_is_complete_or_fails() {
-    let mut cluster = TestCluster::new_unstarted(3, None).timeouts(Timeouts::Short).start_all();
+    let mut cluster =
+        TestCluster::new_unstarted(3, None).with_timeouts(Timeouts::Short).start_all();
     fill(&cluster);
     let shards =
         |cluster: &TestCluster| cluster.status(0).unwrap()["shards"].as_array().unwrap().len();
@@ -197,7 +198,7 @@ fn a_search_during_splits_and_a_failover_is_complete_or_fails() {
             );
         }
         eventually("no shard is split", || shards(&cluster) > before);
-        let id = cluster.id(2).to_string();
+        let id = cluster.node_id(2).to_string();
         eventually("the leaders stay", || {
             cluster.run_cluster_command(0, &["transfer", "all", &id]).0 == Some(0)
         });

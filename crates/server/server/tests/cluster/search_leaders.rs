@@ -61,7 +61,7 @@ fn await_leader(cluster: &TestCluster, node: usize) {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn leadership_goes_to_nodes_whose_indexes_are_ready() {
-    let mut cluster = TestCluster::new_unstarted(3, None).timeouts(Timeouts::Short);
+    let mut cluster = TestCluster::new_unstarted(3, None).with_timeouts(Timeouts::Short);
     let host = cluster.address(0).rsplit_once(':').unwrap().0.to_owned();
     let ports = [(); 3].map(|()| free_port(&host).to_string());
     for (node, port) in ports.iter().enumerate() {
@@ -73,7 +73,7 @@ fn leadership_goes_to_nodes_whose_indexes_are_ready() {
     // A failover tries the lowest node ID first, so make that node the one that is rebuilding its
     // indexes.
     let [building, ready] =
-        if cluster.id(one) < cluster.id(other) { [one, other] } else { [other, one] };
+        if cluster.node_id(one) < cluster.node_id(other) { [one, other] } else { [other, one] };
     let before = elections(&cluster);
     let indexes = fill(&cluster, leader);
     assert_eq!(elections(&cluster), before, "new indexes move no leadership");

@@ -22,7 +22,7 @@ struct Deployment {
 impl Deployment {
     fn start(timeouts: Timeouts) -> Deployment {
         let directory = tempfile::tempdir().unwrap();
-        let mut cluster = TestCluster::new_unstarted(3, 1).timeouts(timeouts);
+        let mut cluster = TestCluster::new_unstarted(3, 1).with_timeouts(timeouts);
         let files: Vec<_> = (0..3).map(|node| directory.path().join(node.to_string())).collect();
         for (node, file) in files.iter().enumerate() {
             std::fs::write(file, OLD).unwrap();
@@ -60,7 +60,7 @@ fn the_status_leads_through_a_rotation_without_a_restart() {
     deployment.reload(0, BOTH);
     deployment.await_remark("ok", "do not remove the old secret yet");
     deployment.reload(1, BOTH);
-    deployment.await_remark("ok", &format!("not yet first on node {}\"", cluster.id(2)));
+    deployment.await_remark("ok", &format!("not yet first on node {}\"", cluster.node_id(2)));
     // Simulate an operator who removes the old secret too early and then follows the advice in the
     // status.
     deployment.reload(1, NEW);

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use aryavarth_testkit::{
-    Connection, Reply, TestCluster, Timeouts, eventually, eventually_some, free_port,
+    Connection, Reply, TestCluster, Timeouts, eventually, free_port, wait_for_value,
 };
 
 use crate::replicated::{assert_replies, connect, run_command};
@@ -24,7 +24,7 @@ impl SentinelCluster {
         timeouts: Timeouts,
     ) -> SentinelCluster {
         let mut cluster =
-            TestCluster::new_unstarted(count, None).timeouts(timeouts).with_args(settings);
+            TestCluster::new_unstarted(count, None).with_timeouts(timeouts).with_args(settings);
         let host = cluster.address(0).rsplit_once(':').unwrap().0.to_owned();
         let mut sentinels = Vec::new();
         for node in 0..count {
@@ -53,7 +53,7 @@ impl SentinelCluster {
     /// Waits until all of `nodes` report the same leader from among themselves, and returns that
     /// leader.
     fn await_leader(&self, nodes: &[usize]) -> usize {
-        eventually_some("the nodes name one leader", || {
+        wait_for_value("the nodes name one leader", || {
             let leader = self.named_by(nodes[0]).filter(|leader| nodes.contains(leader))?;
             nodes.iter().all(|node| self.named_by(*node) == Some(leader)).then_some(leader)
         })
@@ -216,7 +216,7 @@ fn a_user_with_the_permission_hands_the_leadership_over() {
         assert_replies(client, &[(FAILOVER, "OK")]);
         eventually("another node leads", || watched.await_leader(&[0, 1, 2]) != old);
     };
-    let pin = format!("CLUSTER TRANSFER ALL {}", watched.cluster.id(0));
+    let pin = format!("CLUSTER TRANSFER ALL {}", watched.cluster.node_id(0));
     assert_replies(&mut connect(&watched.cluster, 0), &[(&pin, "OK")]);
     eventually("the pinned node leads", || watched.await_leader(&[0, 1, 2]) == 0);
     hand_over(&mut watched.connect(0));
@@ -294,7 +294,7 @@ fn the_port_has_tls_if_clients_are_sent_to_tls() {
     let certificates = redis::TlsCertificates { client_tls: None, root_cert };
     let client = redis::Client::build_with_tls(format!("rediss://{host}:{sentinel}"), certificates);
     let mut secure = client.unwrap().get_connection().unwrap();
-    let named: (String, String) = eventually_some("the leader is named", || {
+    let named: (String, String) = wait_for_value("the leader is named", || {
         let mut request = redis::cmd("SENTINEL");
         request.arg(&["get-master-addr-by-name", "mymaster"]).query(&mut secure).unwrap()
     });

@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use aryavarth_testkit::cluster::{Client, Outcome};
 use aryavarth_testkit::{
-    Connection, Reply, TIMEOUT, TestCluster, TestServer, Timeouts, eventually, eventually_some,
-    free_port, send_signal,
+    Connection, Reply, TIMEOUT, TestCluster, TestServer, Timeouts, eventually, free_port,
+    send_signal, wait_for_value,
 };
 use tempfile::TempDir;
 
@@ -80,7 +80,7 @@ struct Nodes {
 
 impl Nodes {
     fn start() -> Nodes {
-        let cluster = TestCluster::new_unstarted(3, None).timeouts(Timeouts::Shipped);
+        let cluster = TestCluster::new_unstarted(3, None).with_timeouts(Timeouts::Shipped);
         let mut cluster = cluster.with_args(&["--replicated", "--io-threads", "2"]);
         let admins = [(); 3].map(|()| free_address());
         for (node, admin) in admins.iter().enumerate() {
@@ -101,7 +101,7 @@ impl Nodes {
             let metrics = get(&self.admins[*node], "/metrics");
             metrics.contains("\naryavarth_shard_leader 1")
         };
-        eventually_some("one of the nodes leads", || nodes.iter().copied().find(leads))
+        wait_for_value("one of the nodes leads", || nodes.iter().copied().find(leads))
     }
 
     /// Asserts that writes succeed through each of the given nodes, using enough connections to

@@ -10,8 +10,8 @@ use aryavarth_testkit::{TIMEOUT, TestCluster, Timeouts};
 use aryavarth_topology::Slot;
 
 use crate::balance::{
-    assert_filled, fill, imbalance_of_bytes, imbalance_of_led_slots, is_stable_with_known_sizes,
-    keys_below_slot, retry_until_answered, status,
+    assert_keys_present, data_size_imbalance, is_stable_with_known_sizes, keys_below_slot,
+    leader_slot_imbalance, retry_until_answered, status, write_keys,
 };
 use crate::load::LoadGenerator;
 use crate::report;
@@ -33,10 +33,10 @@ const REST: Duration = Duration::from_secs(20);
 #[ignore = "needs the whole machine"]
 fn thirty_nodes_grow_lose_a_zone_and_shrink() {
     let mut cluster = TestCluster::new_unstarted(NODES, None)
-        .timeouts(Timeouts::Medium)
-        .on_network(Network::new(NODES))
+        .with_timeouts(Timeouts::Medium)
+        .with_network(Network::new(NODES))
         .with_args(SETTINGS)
-        .node_lost_after("30s");
+        .with_node_loss_timeout("30s");
     for node in 0..NODES {
         cluster.configure(node, &["--zone", &format!("zone-{}", node % ZONES)]);
     }
@@ -45,11 +45,11 @@ fn thirty_nodes_grow_lose_a_zone_and_shrink() {
     let mut keys = keys_below_slot(Slot::COUNT, KEYS);
     std::thread::scope(|scope| {
         keys.chunks(KEYS / 40)
-            .for_each(|part| _ = scope.spawn(|| fill(&cluster, part, VALUE_LENGTH)));
+            .for_each(|part| _ = scope.spawn(|| write_keys(&cluster, part, VALUE_LENGTH)));
     });
     await_stable(&cluster, &Vec::from_iter(0..ZONES), begun);
 
-    let load = LoadGenerator::start_light(&cluster, PAUSE);
+    let load = LoadGenerator::start_throttled(&cluster, PAUSE);
     let (stop, stopped) = mpsc::channel::<()>();
     let (acknowledge, acknowledged) = mpsc::channel();
     let mut client = Client::with_short_timeouts(cluster.addresses());
@@ -80,14 +80,14 @@ fn thirty_nodes_grow_lose_a_zone_and_shrink() {
 
     let (lost, left): (Vec<_>, Vec<_>) = (0..NODES).partition(|node| node % ZONES == 0);
     let begun = Instant::now();
-    lost.iter().for_each(|node| cluster.network().unplug(*node));
+    lost.iter().for_each(|node| cluster.network().disconnect_host(*node));
     lost.iter().for_each(|node| cluster.kill(*node));
-    load.await_all_written(TIMEOUT);
+    load.wait_for_writes_to_all_keys(TIMEOUT);
     end_phase(&cluster, &left, begun);
 
     // Remove the oldest nodes, so that the meta group has to move as well.
     let (leaving, staying) = left.split_at(left.len() - LAST_NODES);
-    let ids: Vec<String> = leaving.iter().map(|node| cluster.id(*node).to_string()).collect();
+    let ids: Vec<String> = leaving.iter().map(|node| cluster.node_id(*node).to_string()).collect();
     leaving.iter().for_each(|node| cluster.allow_exit(*node));
     let begun = Instant::now();
     for id in ids {
@@ -100,7 +100,7 @@ fn thirty_nodes_grow_lose_a_zone_and_shrink() {
     drop(stop);
     writer.join().unwrap();
     load.stop_and_verify(&cluster);
-    assert_filled(&cluster, &keys, VALUE_LENGTH);
+    assert_keys_present(&cluster, &keys, VALUE_LENGTH);
 }
 
 /// Waits until the cluster consists of `nodes` and is stable, then checks that replicas and leaders
@@ -119,8 +119,8 @@ fn await_stable(cluster: &TestCluster, nodes: &[usize], begun: Instant) {
             break status;
         }
     };
-    let bytes = imbalance_of_bytes(&status);
-    let led = imbalance_of_led_slots(&status);
+    let bytes = data_size_imbalance(&status);
+    let led = leader_slot_imbalance(&status);
     let resident = nodes.iter().map(|node| private_kibibytes(cluster, *node)).max().unwrap();
     report(&format!(
         "{} nodes, {} shards after {:.0?}, epoch {}; a node holds {bytes:.2} and leads {led:.2} \

@@ -94,8 +94,8 @@ fn reads_in_a_row_see_whole_transactions_at_each_node() {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn transactions_continue_during_leadership_transfers() {
-    let cluster = TestCluster::new_unstarted(3, 1).timeouts(Timeouts::Short).start_all();
-    let ids: Vec<String> = (0..3).map(|node| cluster.id(node).to_string()).collect();
+    let cluster = TestCluster::new_unstarted(3, 1).with_timeouts(Timeouts::Short).start_all();
+    let ids: Vec<String> = (0..3).map(|node| cluster.node_id(node).to_string()).collect();
     let addresses = cluster.addresses();
     let writer = cluster.spawn(move || write(addresses));
     let mut moved = 0;

@@ -4,7 +4,7 @@
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 
-use aryavarth_testkit::{TestCluster, Timeouts, eventually, eventually_some, free_port};
+use aryavarth_testkit::{TestCluster, Timeouts, eventually, free_port, wait_for_value};
 use serde_json::Value;
 
 /// Formats the problems in a cluster status, one per line, each with its suggested action.
@@ -15,7 +15,7 @@ pub fn format_problems(status: &Value) -> String {
 
 /// Waits until node `asked` reports node `id` as unreachable because of `cause`, with advice that
 /// contains `remedy`.
-pub fn await_unreachable_cause(
+pub fn wait_for_unreachable_report(
     cluster: &TestCluster,
     asked: usize,
     id: u64,
@@ -62,7 +62,7 @@ pub fn http_get(address: &str, path: &str) -> String {
 }
 
 fn plan() -> TestCluster {
-    TestCluster::new_unstarted(3, 1).timeouts(Timeouts::Shipped).node_lost_after("1h")
+    TestCluster::new_unstarted(3, 1).with_timeouts(Timeouts::Shipped).with_node_loss_timeout("1h")
 }
 
 fn wipe(cluster: &mut TestCluster, node: usize) {
@@ -80,11 +80,11 @@ fn remove_as_lost(cluster: &TestCluster, asked: usize, id: u64) {
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_frozen_node_a_stopped_node_and_a_foreign_program_have_different_causes() {
     let mut cluster = plan().start_all();
-    let id = cluster.id(2);
+    let id = cluster.node_id(2);
     cluster.signal(2, "-STOP");
-    await_unreachable_cause(&cluster, 0, id, "no-answer", "not frozen");
+    wait_for_unreachable_report(&cluster, 0, id, "no-answer", "not frozen");
     cluster.kill(2);
-    await_unreachable_cause(&cluster, 1, id, "connection-refused", "start it again");
+    wait_for_unreachable_report(&cluster, 1, id, "connection-refused", "start it again");
     let listener = TcpListener::bind(cluster.peer_address(2)).unwrap();
     std::thread::spawn(move || {
         for mut stream in listener.incoming().flatten() {
@@ -92,7 +92,7 @@ fn a_frozen_node_a_stopped_node_and_a_foreign_program_have_different_causes() {
             let _ = std::io::copy(&mut stream, &mut std::io::sink());
         }
     });
-    await_unreachable_cause(&cluster, 0, id, "not-a-node", "stop that program");
+    wait_for_unreachable_report(&cluster, 0, id, "not-a-node", "stop that program");
     assert!(!cluster.status(0).unwrap().to_string().contains("hostile"));
 }
 
@@ -102,19 +102,20 @@ fn a_wiped_volume_is_reported_with_the_command_that_heals_the_cluster() {
     let mut cluster = plan();
     let admin = add_admin_endpoint(&mut cluster, 0);
     let mut cluster = cluster.start_all();
-    let id = cluster.id(2);
+    let id = cluster.node_id(2);
     let remedy = format!("run `aryavarth cluster remove {id} --lost`");
     wipe(&mut cluster, 2);
     // Start the wiped node without `join`, so that it has no peer to contact and stays idle.
     let mut idle =
         cluster.serve_command(&cluster.store_path(2), cluster.address(2), cluster.peer_address(2));
     let idle = cluster.start_command(2, &mut idle);
-    await_unreachable_cause(&cluster, 0, id, "no-cluster", &remedy);
+    wait_for_unreachable_report(&cluster, 0, id, "no-cluster", &remedy);
     drop(idle);
-    await_unreachable_cause(&cluster, 0, id, "connection-refused", "start it again");
+    wait_for_unreachable_report(&cluster, 0, id, "connection-refused", "start it again");
 
     cluster.start_node(2);
-    (0..2).for_each(|asked| await_unreachable_cause(&cluster, asked, id, "no-cluster", &remedy));
+    (0..2)
+        .for_each(|asked| wait_for_unreachable_report(&cluster, asked, id, "no-cluster", &remedy));
     let (_, text) = cluster.run_cluster_command(1, &["status"]);
     assert!(text.contains("empty data directory") && text.contains(&remedy), "{text}");
     let series = format!("aryavarth_cluster_unreachable{{node=\"{id}\",cause=\"no-cluster\"}} 1");
@@ -130,17 +131,17 @@ fn a_wrong_secret_is_reported_on_both_sides_and_corrected_by_a_reload() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("secret");
     let mut cluster = plan().start_all();
-    let first = cluster.id(0);
-    let id = cluster.id(2);
+    let first = cluster.node_id(0);
+    let id = cluster.node_id(2);
     cluster.kill(2);
     std::fs::write(&file, "the secret of another cluster").unwrap();
     cluster.configure(2, &["--cluster-secret-file", file.to_str().unwrap()]);
     cluster.start_node(2);
-    await_unreachable_cause(&cluster, 0, id, "wrong-secret", "cluster-secret-file");
+    wait_for_unreachable_report(&cluster, 0, id, "wrong-secret", "cluster-secret-file");
     // The misconfigured node has no quorum, but it must not suggest a recovery, which would split
     // the cluster.
-    await_unreachable_cause(&cluster, 2, first, "wrong-secret", "cluster-secret-file");
-    let advice = eventually_some("both other nodes are diagnosed", || {
+    wait_for_unreachable_report(&cluster, 2, first, "wrong-secret", "cluster-secret-file");
+    let advice = wait_for_value("both other nodes are diagnosed", || {
         Some(format_problems(&cluster.status(2)?))
             .filter(|it| it.matches("secret differs").count() == 2)
     });
@@ -154,7 +155,7 @@ fn a_wrong_secret_is_reported_on_both_sides_and_corrected_by_a_reload() {
 #[ignore = "long; `.ci/run full` runs it"]
 fn the_survivors_report_a_second_cluster_bootstrapped_on_a_wiped_volume() {
     let mut cluster = plan().start_all();
-    let id = cluster.id(0);
+    let id = cluster.node_id(0);
     wipe(&mut cluster, 0);
     // The first node of a test cluster always runs with `--init`, so it bootstraps a second
     // cluster. It exits once the survivors contact it.
@@ -162,12 +163,13 @@ fn the_survivors_report_a_second_cluster_bootstrapped_on_a_wiped_volume() {
     cluster.allow_exit(0);
     assert_eq!(cluster.await_exit(0), Some(14));
     let remedy = format!("run `aryavarth cluster remove {id} --lost`");
-    (1..3)
-        .for_each(|asked| await_unreachable_cause(&cluster, asked, id, "another-cluster", &remedy));
+    (1..3).for_each(|asked| {
+        wait_for_unreachable_report(&cluster, asked, id, "another-cluster", &remedy)
+    });
 
     std::fs::remove_dir_all(cluster.store_path(0)).unwrap();
     remove_as_lost(&cluster, 1, id);
-    cluster.set_join(Some(cluster.peer_address(1).to_owned()));
+    cluster.set_join_address(Some(cluster.peer_address(1).to_owned()));
     cluster.start_node(0);
     await_no_problems(&cluster);
 }

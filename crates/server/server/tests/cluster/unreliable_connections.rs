@@ -14,11 +14,11 @@ const BOUND: Duration = Duration::from_secs(20);
 fn slow_lossy_and_breaking_links_only_add_latency() {
     let network = Network::with_proxies(3);
     let cluster = TestCluster::new_unstarted(3, 4)
-        .timeouts(Timeouts::Shipped)
-        .on_network(network)
+        .with_timeouts(Timeouts::Shipped)
+        .with_network(network)
         .start_all();
     let load = LoadGenerator::start(&cluster);
-    load.await_all_written(BOUND);
+    load.wait_for_writes_to_all_keys(BOUND);
     let lines = cluster.network().lines.as_ref().unwrap();
     for weather in [
         LinkCondition::Late(Duration::from_millis(40)),
@@ -26,11 +26,11 @@ fn slow_lossy_and_breaking_links_only_add_latency() {
         LinkCondition::Lossy(40),
         LinkCondition::Breaking(60),
     ] {
-        lines.set_all(weather);
-        load.await_all_written(BOUND);
+        lines.set_all_conditions(weather);
+        load.wait_for_writes_to_all_keys(BOUND);
         load.await_replies(100);
     }
-    lines.set_all(LinkCondition::Clear);
+    lines.set_all_conditions(LinkCondition::Clear);
     load.stop_and_verify(&cluster);
 }
 
@@ -39,29 +39,29 @@ fn slow_lossy_and_breaking_links_only_add_latency() {
 fn the_cluster_survives_one_way_link_failures() {
     let network = Network::with_proxies(3);
     let cluster = TestCluster::new_unstarted(3, 4)
-        .timeouts(Timeouts::Shipped)
-        .on_network(network)
+        .with_timeouts(Timeouts::Shipped)
+        .with_network(network)
         .start_all();
     let load = LoadGenerator::start(&cluster);
-    load.await_all_written(BOUND);
+    load.wait_for_writes_to_all_keys(BOUND);
     let lines = cluster.network().lines.as_ref().unwrap();
     let chief = cluster.busiest_leader();
     let others: Vec<usize> = (0..3).filter(|other| *other != chief).collect();
     // Drop the leader's requests to the other nodes, while their requests still reach it.
-    others.iter().for_each(|other| lines.set(chief, *other, LinkCondition::Dead));
-    load.await_all_written(BOUND);
-    lines.set_all(LinkCondition::Clear);
+    others.iter().for_each(|other| lines.set_condition(chief, *other, LinkCondition::Dead));
+    load.wait_for_writes_to_all_keys(BOUND);
+    lines.set_all_conditions(LinkCondition::Clear);
     cluster.await_healthy();
     let chief = cluster.busiest_leader();
     let others: Vec<usize> = (0..3).filter(|other| *other != chief).collect();
-    others.iter().for_each(|other| lines.set(*other, chief, LinkCondition::Dead));
-    load.await_all_written(BOUND);
+    others.iter().for_each(|other| lines.set_condition(*other, chief, LinkCondition::Dead));
+    load.wait_for_writes_to_all_keys(BOUND);
     // Cut the link between two nodes, both of which can still reach the third.
-    lines.set_all(LinkCondition::Clear);
-    lines.set(0, 1, LinkCondition::Dead);
-    lines.set(1, 0, LinkCondition::Dead);
-    load.await_all_written(BOUND);
-    lines.set_all(LinkCondition::Clear);
+    lines.set_all_conditions(LinkCondition::Clear);
+    lines.set_condition(0, 1, LinkCondition::Dead);
+    lines.set_condition(1, 0, LinkCondition::Dead);
+    load.wait_for_writes_to_all_keys(BOUND);
+    lines.set_all_conditions(LinkCondition::Clear);
     load.stop_and_verify(&cluster);
 }
 
@@ -70,19 +70,19 @@ fn the_cluster_survives_one_way_link_failures() {
 fn bits_flipped_in_transit_are_detected() {
     let network = Network::with_proxies(3);
     let cluster = TestCluster::new_unstarted(3, 4)
-        .timeouts(Timeouts::Shipped)
-        .on_network(network)
+        .with_timeouts(Timeouts::Shipped)
+        .with_network(network)
         .start_all();
     let load = LoadGenerator::start(&cluster);
-    load.await_all_written(BOUND);
+    load.wait_for_writes_to_all_keys(BOUND);
     let lines = cluster.network().lines.as_ref().unwrap();
-    lines.set_all(LinkCondition::Noisy(100));
+    lines.set_all_conditions(LinkCondition::Noisy(100));
     load.await_replies(1500);
     // Break all connections. A corrupted frame header can leave a connection unusable without
     // either side noticing, and non-streaming requests on it would hang until it breaks.
-    lines.set_all(LinkCondition::Breaking(1));
+    lines.set_all_conditions(LinkCondition::Breaking(1));
     std::thread::sleep(Duration::from_secs(1));
-    lines.set_all(LinkCondition::Clear);
-    assert!(lines.flipped_bits() > 10, "{} bits", lines.flipped_bits());
+    lines.set_all_conditions(LinkCondition::Clear);
+    assert!(lines.flipped_bit_count() > 10, "{} bits", lines.flipped_bit_count());
     load.stop_and_verify(&cluster);
 }

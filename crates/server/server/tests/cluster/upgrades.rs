@@ -37,7 +37,7 @@ impl Upgrade {
                 true => self.cluster.kill(node),
                 false => assert_eq!(self.cluster.stop(node), Some(0)),
             }
-            self.load.await_all_written(TIMEOUT);
+            self.load.wait_for_writes_to_all_keys(TIMEOUT);
             self.cluster.start_node(node);
             self.cluster.await_healthy();
             self.lead_with(node);
@@ -53,7 +53,7 @@ impl Upgrade {
         let new = self.cluster.add_node();
         self.lead_with(self.nodes[0]);
         self.cluster.allow_exit(old);
-        self.operate(&["remove", &self.cluster.id(old).to_string()]);
+        self.operate(&["remove", &self.cluster.node_id(old).to_string()]);
         self.cluster.await_exit(old);
         self.cluster.await_healthy();
         self.nodes[2] = new;
@@ -62,8 +62,8 @@ impl Upgrade {
 
     /// Makes a node the leader of its shards, and verifies all values written so far.
     fn lead_with(&self, node: usize) {
-        self.operate(&["transfer", "all", &self.cluster.id(node).to_string()]);
-        self.load.await_all_written(TIMEOUT);
+        self.operate(&["transfer", "all", &self.cluster.node_id(node).to_string()]);
+        self.load.wait_for_writes_to_all_keys(TIMEOUT);
         for (prefix, expected) in &self.written {
             assert_eq!(
                 read_all_types(&mut Client::new(self.cluster.running_addresses()), prefix),
@@ -145,14 +145,14 @@ fn upgrade_go_back_and_finalize(mut cluster: TestCluster) {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_sharded_cluster_is_upgraded_under_load() {
-    upgrade_go_back_and_finalize(TestCluster::new_unstarted(3, 3).timeouts(Timeouts::Short));
+    upgrade_go_back_and_finalize(TestCluster::new_unstarted(3, 3).with_timeouts(Timeouts::Short));
 }
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_replicated_server_is_upgraded_under_load() {
     upgrade_go_back_and_finalize(
-        TestCluster::new_unstarted(3, None).timeouts(Timeouts::Short).with_args(&[
+        TestCluster::new_unstarted(3, None).with_timeouts(Timeouts::Short).with_args(&[
             "--replicated",
             "--changes-keep",
             "1h",

@@ -35,7 +35,7 @@ fn copy(from: &Path, to: &Path) {
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_wiped_node_cannot_rejoin_under_its_old_id() {
-    let mut cluster = TestCluster::new_unstarted(3, 4).timeouts(Timeouts::Short).start_all();
+    let mut cluster = TestCluster::new_unstarted(3, 4).with_timeouts(Timeouts::Short).start_all();
     let load = LoadGenerator::start(&cluster);
     load.await_replies(300);
     cluster.kill(1);
@@ -74,7 +74,7 @@ fn a_wiped_node_cannot_rejoin_under_its_old_id() {
 
 #[test]
 fn a_copy_of_a_running_node_is_rejected() {
-    let mut cluster = TestCluster::new_unstarted(3, 4).timeouts(Timeouts::Medium).start_all();
+    let mut cluster = TestCluster::new_unstarted(3, 4).with_timeouts(Timeouts::Medium).start_all();
     let load = LoadGenerator::start(&cluster);
     load.await_replies(300);
     assert_eq!(cluster.stop(2), Some(0), "{}", cluster.log(2));
@@ -92,7 +92,7 @@ fn a_copy_of_a_running_node_is_rejected() {
 
 #[test]
 fn a_node_of_another_cluster_is_ignored() {
-    let mut cluster = TestCluster::new_unstarted(3, 4).timeouts(Timeouts::Medium).start_all();
+    let mut cluster = TestCluster::new_unstarted(3, 4).with_timeouts(Timeouts::Medium).start_all();
     let mut other = TestCluster::start(1, 4);
     let load = LoadGenerator::start(&cluster);
     load.await_replies(300);
@@ -160,7 +160,7 @@ fn adding_a_node_without_the_secret_reports_that_it_was_refused() {
 
 #[test]
 fn adding_a_node_that_is_not_admitted_in_time_reports_it_and_the_node_joins_later() {
-    let mut cluster = TestCluster::new_unstarted(3, 4).timeouts(Timeouts::Medium).start_all();
+    let mut cluster = TestCluster::new_unstarted(3, 4).with_timeouts(Timeouts::Medium).start_all();
     // Take away the quorum, so that no new node can be admitted.
     (1..3).for_each(|node| cluster.kill(node));
     let elsewhere = TestCluster::new_unstarted(1, 4);
@@ -181,7 +181,7 @@ fn adding_a_node_that_is_not_admitted_in_time_reports_it_and_the_node_joins_late
 
 #[test]
 fn a_node_with_a_password_and_no_secret_admits_no_stranger() {
-    let places = TestCluster::new_unstarted(4, None).timeouts(Timeouts::Medium);
+    let places = TestCluster::new_unstarted(4, None).with_timeouts(Timeouts::Medium);
     let node = |at: usize, words: &[&str]| {
         let mut command = places.serve_command(
             &places.store_path(at),

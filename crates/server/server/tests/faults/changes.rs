@@ -182,9 +182,9 @@ fn changes_expire_and_an_idle_consumer_keeps_its_position() {
     let first = now(&mut client);
     run(&mut client, "SET a 2").unwrap();
     let second = now(&mut client);
-    disk.advance(HOUR / 2);
+    disk.advance_clocks(HOUR / 2);
     assert_eq!(changes(&mut client, &beginning).unwrap().0.len(), 2);
-    disk.advance(HOUR);
+    disk.advance_clocks(HOUR);
     for _ in 0..2 {
         assert_lost(&mut client, &beginning);
         assert_lost(&mut client, &first);

@@ -40,7 +40,9 @@ impl Cold {
                 format!("SADD set:{owner} {number}:{filler}"),
             ]);
         }
-        eventually("the log exceeds its memory", || cold.machine.server().data.exceeds_memory());
+        eventually("the log exceeds its memory", || {
+            cold.machine.server().data.is_larger_than_memory()
+        });
         cold
     }
 
@@ -51,7 +53,7 @@ impl Cold {
         let requests = lines.iter().map(|line| words(line.as_ref()));
         let bytes: Vec<u8> =
             requests.flat_map(|words: Vec<Vec<u8>>| encode_request(&words)).collect();
-        self.client.exchange(&bytes, lines.len())
+        self.client.send_and_receive(&bytes, lines.len())
     }
 
     /// Evicts all pages from memory, sends the commands, and returns the last reply.
@@ -60,11 +62,15 @@ impl Cold {
     /// such as a script thread or background maintenance.
     fn send_cold(&mut self, lines: &[&str]) -> Reply {
         let loaded = self.disk.bytes_loaded();
-        let waits = self.disk.cold_reads_of(WORKERS);
+        let waits = self.disk.cold_reads_on_thread(WORKERS);
         self.disk.evict_pages();
         let reply = self.send(lines).pop().unwrap();
         assert!(self.disk.bytes_loaded() > loaded, "{lines:?} needs no disk");
-        assert_eq!(self.disk.cold_reads_of(WORKERS), waits, "a worker has waited for {lines:?}");
+        assert_eq!(
+            self.disk.cold_reads_on_thread(WORKERS),
+            waits,
+            "a worker has waited for {lines:?}"
+        );
         reply
     }
 }
@@ -115,37 +121,42 @@ fn many_clients_get_their_own_values_from_shared_fetches() {
     eventually("reads are direct", || cold.machine.server().data.uses_direct_io());
     let connect = |number| (number, Connection::open_unix(cold.machine.socket()).unwrap());
     let mut clients: Vec<_> = (10..50).map(connect).collect();
-    let before = cold.disk.cold_reads_of(WORKERS);
+    let before = cold.disk.cold_reads_on_thread(WORKERS);
     cold.disk.evict_pages();
     for (number, client) in &mut clients {
-        client
-            .exchange(&encode_request(&["GET".into(), format!("value:{number}").into_bytes()]), 0);
+        client.send_and_receive(
+            &encode_request(&["GET".into(), format!("value:{number}").into_bytes()]),
+            0,
+        );
     }
     for (number, client) in &mut clients {
-        assert_eq!(client.exchange(&[], 1), [Reply::Bulk(value(*number).into())]);
+        assert_eq!(client.send_and_receive(&[], 1), [Reply::Bulk(value(*number).into())]);
     }
-    assert_eq!(cold.disk.cold_reads_of(WORKERS), before);
+    assert_eq!(cold.disk.cold_reads_on_thread(WORKERS), before);
 }
 
 #[test]
 fn randomkey_and_scan_do_not_block_a_worker() {
     let mut cold = Cold::start();
-    let before = cold.disk.cold_reads_of(WORKERS);
+    let before = cold.disk.cold_reads_on_thread(WORKERS);
     cold.disk.evict_pages();
     assert!(matches!(cold.send(&["RANDOMKEY"])[..], [Reply::Bulk(_)]));
     let Reply::Array(page) = cold.send_cold(&["SCAN 0 COUNT 1000"]) else { panic!("no page") };
     assert!(matches!(&page[1], Reply::Array(keys) if keys.len() == (50 + 4) * OWNERS));
-    assert_eq!(cold.disk.cold_reads_of(WORKERS), before);
+    assert_eq!(cold.disk.cold_reads_on_thread(WORKERS), before);
 }
 
 #[test]
 fn a_pass_over_all_keys_is_not_repeated_and_leaves_the_worker_if_it_can() {
     let mut cold = Cold::start();
-    let before = cold.disk.cold_reads_of(WORKERS);
+    let before = cold.disk.cold_reads_on_thread(WORKERS);
     for call in ["'KEYS','text:1:*'", "'SCAN',0,'COUNT',5000", "'RANDOMKEY'"] {
         cold.disk.evict_pages();
         let reply = cold.send(&[format!("EVAL return_#redis.call({call})>0 0")]);
-        assert_eq!((reply, cold.disk.cold_reads_of(WORKERS)), (vec![Reply::Integer(1)], before));
+        assert_eq!(
+            (reply, cold.disk.cold_reads_on_thread(WORKERS)),
+            (vec![Reply::Integer(1)], before)
+        );
     }
     cold.disk.evict_pages();
     cold.send(&["MULTI", "KEYS none*", "HVALS hash:1", "HVALS hash:2", "EXEC"]);
@@ -157,7 +168,7 @@ fn a_pass_over_all_keys_is_not_repeated_and_leaves_the_worker_if_it_can() {
 #[test]
 fn a_request_that_keeps_missing_ends_on_another_thread() {
     let mut cold = Cold::start();
-    let before = cold.disk.cold_reads_of(WORKERS);
+    let before = cold.disk.cold_reads_on_thread(WORKERS);
     let fields: Vec<String> = (0..50).map(|number| format!("field:{number}")).collect();
     let command = format!("HMGET hash:1 {}", fields.join(" "));
     let values = Reply::Array(vec![Reply::Bulk(vec![b'x'; 600]); 50]);
@@ -167,10 +178,10 @@ fn a_request_that_keeps_missing_ends_on_another_thread() {
         "EVAL for_n=0,49_do_redis.call('INCR','runs')_redis.call('GET','text:1:'..n)_end 0";
     cold.send_cold(&[script]);
     assert_eq!(cold.send(&["GET runs"]), [Reply::Bulk("50".into())]);
-    assert_eq!(cold.disk.cold_reads_of(WORKERS), before);
+    assert_eq!(cold.disk.cold_reads_on_thread(WORKERS), before);
     assert!(
-        cold.disk.cold_reads_of("aryavarth-job") > 0
-            && cold.disk.cold_reads_of("aryavarth-lua") > 0
+        cold.disk.cold_reads_on_thread("aryavarth-job") > 0
+            && cold.disk.cold_reads_on_thread("aryavarth-lua") > 0
     );
 }
 
@@ -194,7 +205,7 @@ fn a_transaction_that_runs_again_keeps_its_watch_and_its_database() {
 fn attempts_leave_no_trace_in_events_and_statistics() {
     let mut cold = Cold::start();
     let mut listener = Connection::open_unix(cold.machine.socket()).unwrap();
-    listener.exchange(
+    listener.send_and_receive(
         &encode_request(&["SUBSCRIBE", "__keyevent@0__:incrby", "news"].map(Vec::from)),
         2,
     );

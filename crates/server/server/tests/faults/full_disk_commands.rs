@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use aryavarth::Durability;
 use aryavarth::disk::sim::SimDisk;
-use aryavarth_testkit::{Connection, Reply, TestCluster, eventually, eventually_some};
+use aryavarth_testkit::{Connection, Reply, TestCluster, eventually, wait_for_value};
 
 use crate::machine::SimDiskServer;
 use crate::small_disk::SmallDisk;
@@ -412,7 +412,7 @@ fn with_replicated_server(megabytes: u32, test: impl Fn(&mut Client, &mut TestCl
     let disks: Vec<_> =
         (0..3).map(|node| SmallDisk::mount(&cluster.store_path(node), megabytes)).collect();
     let mut cluster = cluster.start_all();
-    let (mut client, leader) = eventually_some("a node leads", || {
+    let (mut client, leader) = wait_for_value("a node leads", || {
         (0..3).find_map(|node| {
             let mut client = Client(Connection::open(cluster.address(node)).unwrap());
             (text(&items(client.run("ROLE"))[0]) == "master").then_some((client, node))

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use aryavarth::Durability;
 use aryavarth::disk::sim::SimDisk;
-use aryavarth_server::{Server, start_on};
+use aryavarth_server::{Server, start_with_disk};
 use aryavarth_settings::Config;
 use aryavarth_testkit::TestServer;
 use redis::{Connection, ErrorKind, RedisError, RedisResult, Value};
@@ -28,7 +28,7 @@ impl SimDiskServer {
         let setup = TestServer::new().set("dir", DIRECTORY).set("segment-size", 64 << 10);
         SimDiskServer(InProcessServer::start_with_launcher(setup, |mut config, sources| {
             configure(&mut config);
-            start_on(Arc::new(disk.clone()), config, sources)
+            start_with_disk(Arc::new(disk.clone()), config, sources)
         }))
     }
 

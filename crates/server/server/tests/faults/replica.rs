@@ -8,7 +8,7 @@ use std::sync::Arc;
 use aryavarth::disk::sim::{CrashPlan, SimDisk};
 use aryavarth::{Keyspace, KvStore, Options};
 use aryavarth_node::StartupMode;
-use aryavarth_server::start_node_on;
+use aryavarth_server::start_node_with_disk;
 use aryavarth_testkit::{Reply, TestServer, encode_request, eventually};
 use aryavarth_topology::CHANGES;
 use aryavarth_topology::reserved::REPLICATION_POSITION;
@@ -36,7 +36,7 @@ impl Replica {
         let setup = TestServer::new().set("dir", dir.display()).set("segment-size", 64 << 10);
         let setup = setup.set("replicaof", format!("127.0.0.1 {}", source.port()));
         Replica(InProcessServer::start_with_launcher(setup.set_all(settings), |config, sources| {
-            start_node_on(Arc::new(disk.clone()), config, sources, StartupMode::Resume)
+            start_node_with_disk(Arc::new(disk.clone()), config, sources, StartupMode::Resume)
         }))
     }
 
@@ -183,7 +183,7 @@ fn fill(source: &InProcessServer, count: usize) {
         random.fill(&mut value);
         requests.extend(encode_request(&[b"SET", key.to_string().as_bytes(), &value]));
     }
-    assert!(!source.client().exchange(&requests, count).iter().any(Reply::has_error));
+    assert!(!source.client().send_and_receive(&requests, count).iter().any(Reply::has_error));
 }
 
 #[test]

@@ -2,8 +2,8 @@
 //! unknown, later writes are rejected, and reads keep working.
 
 use aryavarth::Durability;
-use aryavarth::disk::sim::{CallKind, FailedSync, Fault, SimDisk};
-use aryavarth_testkit::eventually_some;
+use aryavarth::disk::sim::{CallKind, Fault, SimDisk, SyncFailureMode};
+use aryavarth_testkit::wait_for_value;
 use aryavarth_write_path::QueueId;
 use redis::Value;
 
@@ -11,7 +11,7 @@ use crate::machine::{SimDiskServer, error_code, run};
 
 #[test]
 fn a_failed_sync_is_reported_to_waiting_clients_and_stops_later_writes() {
-    for kept in [FailedSync::Dropped, FailedSync::Kept] {
+    for kept in [SyncFailureMode::Dropped, SyncFailureMode::Kept] {
         let disk = SimDisk::new();
         let machine = SimDiskServer::start(&disk, Durability::Always);
         let mut client = machine.client();
@@ -43,7 +43,7 @@ fn no_write_counts_as_synced_after_a_failed_sync() {
     for line in ["WAITAOF 0 0 0", "WAITAOF 1 0 0"] {
         assert_eq!(run(&mut client, line).unwrap(), counts(1), "{line}");
     }
-    disk.fail_next(CallKind::Sync, Fault::SyncFails(FailedSync::Dropped));
+    disk.fail_next(CallKind::Sync, Fault::SyncFails(SyncFailureMode::Dropped));
     let error = run(&mut client, "SET a 2").unwrap_err();
     assert_eq!(error_code(&error), "UNKNOWN", "{error}");
     for line in ["WAITAOF 0 0 0", "WAITAOF 1 0 0"] {
@@ -57,7 +57,7 @@ fn only_replies_that_depend_on_a_failed_write_are_errors() {
     let machine = SimDiskServer::start(&disk, Durability::Always);
     let mut client = machine.client();
     run(&mut client, "SET a 1").unwrap();
-    disk.fail_next(CallKind::Sync, Fault::SyncFails(FailedSync::Dropped));
+    disk.fail_next(CallKind::Sync, Fault::SyncFails(SyncFailureMode::Dropped));
     let mut pipeline = redis::pipe();
     pipeline.cmd("GET").arg("a").cmd("SET").arg("a").arg("2").cmd("GET").arg("a");
     pipeline.cmd("GET").arg("b").cmd("PING");
@@ -79,9 +79,9 @@ fn with_an_interval_a_failed_sync_fences_too() {
     // Do one write before injecting the fault, because the first write creates a segment, which
     // performs extra syncs.
     run(&mut client, "SET a 0").unwrap();
-    disk.fail_next(CallKind::Sync, Fault::SyncFails(FailedSync::Dropped));
+    disk.fail_next(CallKind::Sync, Fault::SyncFails(SyncFailureMode::Dropped));
     // Retry until a write is rejected, because the sync that fails may belong to an earlier write.
-    let refused = eventually_some("a sync fails", || run(&mut client, "SET a 1").err());
+    let refused = wait_for_value("a sync fails", || run(&mut client, "SET a 1").err());
     assert_eq!(error_code(&refused), "READONLY");
     assert!(matches!(run(&mut client, "GET a").unwrap(), Value::BulkString(_)));
 }

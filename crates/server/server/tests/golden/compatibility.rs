@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use aryavarth_acl::spec::absent::missing_feature;
+use aryavarth_acl::spec::absent::missing_feature_for_command;
 use aryavarth_testkit::{Connection, Reply};
 
 use crate::host::GoldenServer;
@@ -201,7 +201,9 @@ fn page() -> String {
             cells.push(verdict);
         }
         notes.extend(differences.get(name).cloned());
-        notes.extend(missing_feature(name.as_bytes()).map(|feature| format!("no {feature}")));
+        notes.extend(
+            missing_feature_for_command(name.as_bytes()).map(|feature| format!("no {feature}")),
+        );
         let tests = [(&compared, "compared"), (&scripted, "script")];
         let tests = tests.iter().find(|(names, _)| own.contains_key(name) && names.contains(name));
         cells.push(tests.map_or("", |(_, word)| word));

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use aryavarth_connections::clients::ClientId;
 use aryavarth_node::StartupMode;
-use aryavarth_server::{Server, start_node, start_node_on};
+use aryavarth_server::{Server, start_node, start_node_with_disk};
 use aryavarth_settings::{Config, ConfigSources, Switch};
 use aryavarth_testkit::{TestServer, eventually, free_port};
 use aryavarth_topology::{META_GROUP, ReplicationFactor, ShardCount, Sharding};
@@ -35,7 +35,10 @@ impl GoldenServer {
 
     /// Changes a setting of the server, which must not be running yet.
     pub fn set(&mut self, name: &str, value: &str) {
-        assert!(self.embedded.running().is_none(), "!config {name} comes after the first command");
+        assert!(
+            self.embedded.running_server().is_none(),
+            "!config {name} comes after the first command"
+        );
         let value = value.replace("{dir}", &self.embedded.path().display().to_string());
         self.embedded.configure(name, value);
     }
@@ -57,10 +60,10 @@ impl GoldenServer {
 
     /// Returns the path of the server's Unix socket, starting the server if it is not running.
     pub fn socket(&mut self) -> PathBuf {
-        if self.embedded.running().is_none() {
+        if self.embedded.running_server().is_none() {
             let start = |config: Config, sources: &ConfigSources| match config.cluster {
                 Switch::No => {
-                    start_node_on(self.disk.clone(), config, sources, StartupMode::Resume)
+                    start_node_with_disk(self.disk.clone(), config, sources, StartupMode::Resume)
                 }
                 // A cluster node does not use the test disk's clock, because it takes its time from
                 // the cluster.
@@ -79,7 +82,7 @@ impl GoldenServer {
     /// Advances the clock used for key expiration by `span`, and sleeps equally long so that
     /// background work can run.
     pub fn sleep(&self, span: Duration) {
-        if let Some(running) = self.embedded.running() {
+        if let Some(running) = self.embedded.running_server() {
             eventually("all deadlines are known", || {
                 !running.server().notifier.is_expiry_scan_pending()
             });
@@ -90,7 +93,7 @@ impl GoldenServer {
 
     /// Returns the IDs of the clients that are blocked on keys.
     pub fn blocked_clients(&self) -> Vec<ClientId> {
-        let Some(running) = self.embedded.running() else { return Vec::new() };
+        let Some(running) = self.embedded.running_server() else { return Vec::new() };
         let clients = running.server().clients.all();
         clients.iter().filter(|it| it.is_blocked()).map(|it| it.id()).collect()
     }
@@ -103,7 +106,7 @@ impl GoldenServer {
     }
 
     /// Waits until `BGSAVE` has finished.
-    pub fn await_saved(&self) {
+    pub fn wait_for_bgsave(&self) {
         eventually("BGSAVE finishes", || !self.embedded.server().checkpoints.is_in_progress());
     }
 
@@ -117,10 +120,10 @@ impl GoldenServer {
 fn await_leaders(server: &Server) {
     let cluster = server.cluster.as_ref().unwrap();
     let leads_all = || {
-        let shards = cluster.shards.slots().map().map_or(usize::MAX, |shards| shards.count());
+        let shards = cluster.shards.slots().shard_map().map_or(usize::MAX, |shards| shards.count());
         let view = cluster.views.latest_view();
         let known = view.leaders.keys().filter(|shard| **shard != META_GROUP).count();
-        cluster.shards.led_shards().count() == shards && known == shards
+        cluster.shards.locally_led_shards().count() == shards && known == shards
     };
     eventually("all shards have a leader", leads_all);
 }

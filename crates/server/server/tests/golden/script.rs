@@ -3,7 +3,9 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use aryavarth_testkit::golden::{merge_with_patterns, run_steps, show, split_args, unescaped};
+use aryavarth_testkit::golden::{
+    preserve_matching_patterns, run_steps, show, split_args, unescape,
+};
 use aryavarth_testkit::{Connection, Reply, TIMEOUT, encode_request, poll};
 
 use crate::host::GoldenServer;
@@ -37,10 +39,11 @@ impl Session {
     /// Executes one script line and returns its output. For `!raw` and `~>` lines, it waits for the
     /// expected output, which a slow server may produce late.
     fn follow(&mut self, line: &str, expected: &[&str]) -> Vec<String> {
-        let merge =
-            |actual: String| merge_with_patterns(expected, &actual.lines().collect::<Vec<_>>());
+        let merge = |actual: String| {
+            preserve_matching_patterns(expected, &actual.lines().collect::<Vec<_>>())
+        };
         if let Some(bytes) = line.strip_prefix("!raw ") {
-            self.send(&unescaped(bytes));
+            self.send(&unescape(bytes));
             return merge(self.receive_raw(expected.len()));
         }
         let Some(line) = line.strip_prefix('~') else { return merge(self.perform(line)) };
@@ -88,13 +91,13 @@ impl Session {
                 self.host.stop();
             }
             "!sleep" => self.host.sleep(span(rest)),
-            "!send" => self.send(&unescaped(rest)),
+            "!send" => self.send(&unescape(rest)),
             "!block" => {
                 let blocked = self.host.blocked_clients();
-                self.send(&unescaped(rest));
+                self.send(&unescape(rest));
                 self.host.await_newly_blocked_client(&blocked);
             }
-            "!saved" => self.host.await_saved(),
+            "!saved" => self.host.wait_for_bgsave(),
             "!read" => return show::format_reply(&self.client().read_reply_or_eof()),
             "!close" => drop(self.clients.remove(&self.current)),
             _ => panic!("not a line of a script: {line:?}"),

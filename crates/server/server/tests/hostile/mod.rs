@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use aryavarth::disk::sim::SimDisk;
 use aryavarth_connections::clients::ConnectionEvent;
-use aryavarth_server::{Server, start_on};
+use aryavarth_server::{Server, start_with_disk};
 use aryavarth_settings::Config;
 use aryavarth_testkit::{TIMEOUT, TestServer, eventually};
 use aryavarth_topology::sealed;
@@ -29,7 +29,7 @@ impl Host {
             TestServer::new().set("dir", "/store").set("durability", "os").set_all(settings);
         let disk = Arc::new(SimDisk::new());
         let embedded = InProcessServer::start_with_launcher(setup, |config, sources| {
-            start_on(disk.clone(), config, sources)
+            start_with_disk(disk.clone(), config, sources)
         });
         Host { embedded, disk }
     }
@@ -517,7 +517,7 @@ fn statistics_keep_no_long_text_of_a_client() {
     // it.
     client.query(&["ACL", "SETUSER", &"u".repeat(1025)]).unwrap();
     assert_eq!(host.server().acl.usernames().len(), 1);
-    let errors = Vec::from_iter(host.server().stats.errors());
+    let errors = Vec::from_iter(host.server().stats.error_counts());
     assert!(errors == [("ERR".to_owned(), 2), ("XXX".to_owned(), 1)]);
 }
 

@@ -17,17 +17,23 @@ fn written(test: &mut Test) -> (u64, u64) {
 #[test]
 fn an_addition_to_a_filter_of_100_mb_writes_only_its_chunks() {
     let mut test = Test::new("os");
-    test.run(&[ModelStep::ok("BF.RESERVE filter 0.01 73000000".to_owned())], "an empty filter");
+    test.run(
+        &[ModelStep::expect_ok("BF.RESERVE filter 0.01 73000000".to_owned())],
+        "an empty filter",
+    );
     assert!(written(&mut test).1 < 10_000);
     // Set one bit in every byte of the filter, so that all of its chunks are stored.
     let piece = "@".repeat(4_000_000);
     for end in (1..=25).map(|number| number * piece.len()) {
-        test.run(&[ModelStep::ok(format!("BF.LOADCHUNK filter {} {piece}", end + 1))], "its bits");
+        test.run(
+            &[ModelStep::expect_ok(format!("BF.LOADCHUNK filter {} {piece}", end + 1))],
+            "its bits",
+        );
     }
     let before = written(&mut test);
     assert!(before.1 > 100_000_000);
     test.run(
-        &[1, 0].map(|is_new| ModelStep::integer("BF.ADD filter item".to_owned(), is_new)),
+        &[1, 0].map(|is_new| ModelStep::expect_integer("BF.ADD filter item".to_owned(), is_new)),
         "added",
     );
     let after = written(&mut test);
@@ -36,7 +42,7 @@ fn an_addition_to_a_filter_of_100_mb_writes_only_its_chunks() {
     let records = after.0 - before.0;
     let bytes = after.1 - before.1;
     assert!((3..=10).contains(&records) && bytes < 6000, "{records} records, {bytes} bytes");
-    let exists = |item, count| ModelStep::integer(format!("BF.EXISTS filter {item}"), count);
+    let exists = |item, count| ModelStep::expect_integer(format!("BF.EXISTS filter {item}"), count);
     test.run(&[exists("item", 1), exists("other", 0)], "after a restart");
     test.stop();
 }
@@ -44,8 +50,11 @@ fn an_addition_to_a_filter_of_100_mb_writes_only_its_chunks() {
 #[test]
 fn the_chunks_of_a_deleted_filter_are_removed_and_those_of_its_copy_remain() {
     let mut test = Test::new("os");
-    let one = |line: &str| ModelStep::integer(line.to_owned(), 1);
-    test.run(&[ModelStep::ok("BF.RESERVE filter 0.01 73000000".to_owned())], "an empty filter");
+    let one = |line: &str| ModelStep::expect_integer(line.to_owned(), 1);
+    test.run(
+        &[ModelStep::expect_ok("BF.RESERVE filter 0.01 73000000".to_owned())],
+        "an empty filter",
+    );
     test.run(&["BF.ADD filter item", "COPY filter copy", "DEL filter"].map(one), "copied");
     test.await_elements(8 + 1);
     test.start();

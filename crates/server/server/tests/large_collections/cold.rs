@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use aryavarth::disk::sim::SimDisk;
-use aryavarth_server::start_on;
+use aryavarth_server::start_with_disk;
 use aryavarth_testkit::{Reply, TestServer, encode_request};
 use fastrand::Rng;
 
@@ -27,7 +27,7 @@ fn run_script(test: &mut Test, steps: &[ModelStep], context: &str) {
         words.push(step.arguments().len().to_string().into());
         words.extend(step.arguments());
     }
-    match test.client.exchange(&encode_request(&words), 1).pop() {
+    match test.client.send_and_receive(&encode_request(&words), 1).pop() {
         Some(Reply::Array(replies)) => check(steps, &replies, context),
         other => panic!("{context}: {other:?}"),
     }
@@ -39,7 +39,7 @@ fn run(durability: &str, memory_budget: &str, seed: u64) {
     let setup = TestServer::new().set("dir", "/store").set("segment-size", 256 << 10);
     let setup = setup.set("durability", durability).set("memory-budget", memory_budget);
     let mut test = Test::of(InProcessServer::start_with_launcher(setup, |config, sources| {
-        start_on(Arc::new(disk.clone()), config, sources)
+        start_with_disk(Arc::new(disk.clone()), config, sources)
     }));
     for round in 0..200 {
         let context = format!("{durability}, {memory_budget}, seed {seed}, round {round}");

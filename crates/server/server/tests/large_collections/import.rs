@@ -8,10 +8,10 @@ fn imported_hashes_can_be_large() {
     let mut test = Test::new("os");
     let long = "x".repeat(9000);
     let steps = [
-        ModelStep::ok("HIMPORT PREPARE set name text".to_owned()),
-        ModelStep::ok(format!("HIMPORT SET hash set first {long}")),
-        ModelStep::ok(format!("HIMPORT SET hash set second {long}")),
-        ModelStep::integer("HLEN hash".to_owned(), 2),
+        ModelStep::expect_ok("HIMPORT PREPARE set name text".to_owned()),
+        ModelStep::expect_ok(format!("HIMPORT SET hash set first {long}")),
+        ModelStep::expect_ok(format!("HIMPORT SET hash set second {long}")),
+        ModelStep::expect_integer("HLEN hash".to_owned(), 2),
     ];
     test.run(&steps, "at the beginning");
     // Only the new hash's two fields and its metadata record remain, because the elements of the
@@ -19,8 +19,8 @@ fn imported_hashes_can_be_large() {
     test.await_elements(3);
     test.start();
     let steps = [
-        ModelStep::text("HGET hash name".to_owned(), Some("second")),
-        ModelStep::text("HGET hash text".to_owned(), Some(long)),
+        ModelStep::expect_string("HGET hash name".to_owned(), Some("second")),
+        ModelStep::expect_string("HGET hash text".to_owned(), Some(long)),
     ];
     test.run(&steps, "after a restart");
 }

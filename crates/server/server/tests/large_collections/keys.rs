@@ -25,27 +25,30 @@ pub fn random_key_command<V: ModelValue>(values: &mut [V; KEYS], random: &mut Rn
         0 if exists => {
             let moved = std::mem::take(&mut values[from]);
             values[to] = moved;
-            ModelStep::ok(format!("RENAME {source} {target}"))
+            ModelStep::expect_ok(format!("RENAME {source} {target}"))
         }
         1 if from != to => {
             if exists {
                 values[to] = values[from].clone();
             }
-            ModelStep::integer(format!("COPY {source} {target} REPLACE"), usize::from(exists))
+            ModelStep::expect_integer(
+                format!("COPY {source} {target} REPLACE"),
+                usize::from(exists),
+            )
         }
         2 => {
             values[from] = V::default();
-            ModelStep::integer(format!("DEL {source}"), usize::from(exists))
+            ModelStep::expect_integer(format!("DEL {source}"), usize::from(exists))
         }
-        3 => ModelStep::integer(format!("EXPIRE {source} 1000"), usize::from(exists)),
-        _ => ModelStep::integer(format!("EXISTS {source}"), usize::from(exists)),
+        3 => ModelStep::expect_integer(format!("EXPIRE {source} 1000"), usize::from(exists)),
+        _ => ModelStep::expect_integer(format!("EXISTS {source}"), usize::from(exists)),
     }
 }
 
-pub fn remove_all<V: ModelValue>(values: &[V; KEYS]) -> Vec<ModelStep> {
+pub fn cleanup_steps<V: ModelValue>(values: &[V; KEYS]) -> Vec<ModelStep> {
     let remove = |(number, value): (usize, &V)| {
         let exists = *value != V::default();
-        ModelStep::integer(format!("DEL {}", key::<V>(number)), usize::from(exists))
+        ModelStep::expect_integer(format!("DEL {}", key::<V>(number)), usize::from(exists))
     };
     values.iter().enumerate().map(remove).collect()
 }

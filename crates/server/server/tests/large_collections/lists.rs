@@ -32,40 +32,40 @@ impl ListModel {
         match random.u8(..9) {
             0 => {
                 list.extend(items);
-                ModelStep::integer(format!("RPUSH {key} {line}"), list.len())
+                ModelStep::expect_integer(format!("RPUSH {key} {line}"), list.len())
             }
             1 => {
                 items.into_iter().for_each(|item| list.insert(0, item));
-                ModelStep::integer(format!("LPUSH {key} {line}"), list.len())
+                ModelStep::expect_integer(format!("LPUSH {key} {line}"), list.len())
             }
-            2 if count > 0 => ModelStep::texts(
+            2 if count > 0 => ModelStep::expect_strings(
                 format!("LPOP {key} {count}"),
                 list.drain(..count).collect::<List>(),
             ),
             3 if count > 0 => {
                 let popped: List = list.drain(list.len() - count..).rev().collect();
-                ModelStep::texts(format!("RPOP {key} {count}"), popped)
+                ModelStep::expect_strings(format!("RPOP {key} {count}"), popped)
             }
             4 if count > 0 => {
                 let at = random.usize(..list.len());
                 list[at].clone_from(&items[0]);
-                ModelStep::ok(format!("LSET {key} {at} {}", items[0]))
+                ModelStep::expect_ok(format!("LSET {key} {at} {}", items[0]))
             }
             5 => {
                 let most = random.i64(-2..3);
                 let removed = remove(list, &items[0], most);
-                ModelStep::integer(format!("LREM {key} {most} {}", items[0]), removed)
+                ModelStep::expect_integer(format!("LREM {key} {most} {}", items[0]), removed)
             }
             6 => {
                 let start = random.i64(-20..3);
                 let stop = random.i64(-4..20);
                 *list = list[index_range(start, stop, list.len())].to_vec();
-                ModelStep::ok(format!("LTRIM {key} {start} {stop}"))
+                ModelStep::expect_ok(format!("LTRIM {key} {start} {stop}"))
             }
             7 => {
                 let count = random.usize(1..30);
                 list.extend((1..=count).map(|number| number.to_string()));
-                ModelStep::integer(format!("EVAL {SCRIPT} 1 {key} {count}"), list.len())
+                ModelStep::expect_integer(format!("EVAL {SCRIPT} 1 {key} {count}"), list.len())
             }
             _ => insert(&key, list, &items[0], random),
         }
@@ -86,7 +86,7 @@ impl ListModel {
             let target = &mut self.0[to];
             target.insert(if to_left { 0 } else { target.len() }, item);
         }
-        ModelStep::text(line, item)
+        ModelStep::expect_string(line, item)
     }
 
     /// Generates an `LMOVEM` that moves several items, either preserving or reversing their order.
@@ -102,7 +102,7 @@ impl ListModel {
         let source = &mut self.0[from];
         let count = most.min(source.len());
         if count == 0 || (is_exact && count < most) {
-            return ModelStep::text(line, None::<String>);
+            return ModelStep::expect_string(line, None::<String>);
         }
         let start = if is_left { 0 } else { source.len() - count };
         let mut items: List = source.drain(start..start + count).collect();
@@ -112,7 +112,7 @@ impl ListModel {
         let target = &mut self.0[to];
         let place = if to_left { 0 } else { target.len() };
         target.splice(place..place, items.iter().cloned());
-        ModelStep::texts(line, items)
+        ModelStep::expect_strings(line, items)
     }
 
     fn read(&self, number: usize, random: &mut Rng) -> ModelStep {
@@ -121,24 +121,24 @@ impl ListModel {
         let start = random.i64(-10..10);
         let stop = random.i64(-10..10);
         match random.u8(..4) {
-            0 => ModelStep::integer(format!("LLEN {key}"), list.len()),
+            0 => ModelStep::expect_integer(format!("LLEN {key}"), list.len()),
             1 => {
                 let found =
                     list.get(index_range(start, start, list.len())).and_then(<[String]>::first);
-                ModelStep::text(format!("LINDEX {key} {start}"), found)
+                ModelStep::expect_string(format!("LINDEX {key} {start}"), found)
             }
             2 => {
                 let item = item(random);
                 let place = list.iter().position(|other| *other == item);
                 let line = format!("LPOS {key} {item}");
                 match place {
-                    Some(place) => ModelStep::integer(line, place),
-                    None => ModelStep::text(line, None::<String>),
+                    Some(place) => ModelStep::expect_integer(line, place),
+                    None => ModelStep::expect_string(line, None::<String>),
                 }
             }
             _ => {
                 let items = list[index_range(start, stop, list.len())].to_vec();
-                ModelStep::texts(format!("LRANGE {key} {start} {stop}"), items)
+                ModelStep::expect_strings(format!("LRANGE {key} {start} {stop}"), items)
             }
         }
     }
@@ -168,7 +168,7 @@ fn insert(key: &str, list: &mut List, item: &str, random: &mut Rng) -> ModelStep
     if let Some(at) = list.iter().position(|other| *other == pivot) {
         list.insert(at + behind, item.to_owned());
     }
-    ModelStep::integer(line, list.len())
+    ModelStep::expect_integer(line, list.len())
 }
 
 impl Model for ListModel {
@@ -177,7 +177,7 @@ impl Model for ListModel {
         if self.0[number].is_empty() && random.bool() {
             let long = long_element(random);
             self.0[number].push(long.clone());
-            return ModelStep::integer(format!("RPUSH {} {long}", key::<List>(number)), 1);
+            return ModelStep::expect_integer(format!("RPUSH {} {long}", key::<List>(number)), 1);
         }
         match random.u8(..20) {
             0 => keys::random_key_command(&mut self.0, random),
@@ -191,14 +191,17 @@ impl Model for ListModel {
     fn read_all(&self) -> Vec<ModelStep> {
         let read = |(number, list): (usize, &List)| {
             [
-                ModelStep::texts(format!("LRANGE {} 0 -1", key::<List>(number)), list.clone()),
-                ModelStep::integer(format!("LLEN {}", key::<List>(number)), list.len()),
+                ModelStep::expect_strings(
+                    format!("LRANGE {} 0 -1", key::<List>(number)),
+                    list.clone(),
+                ),
+                ModelStep::expect_integer(format!("LLEN {}", key::<List>(number)), list.len()),
             ]
         };
         self.0.iter().enumerate().flat_map(read).collect()
     }
 
     fn remove_all(&self) -> Vec<ModelStep> {
-        keys::remove_all(&self.0)
+        keys::cleanup_steps(&self.0)
     }
 }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use aryavarth_server::start_on;
+use aryavarth_server::start_with_disk;
 use aryavarth_testkit::{Connection, Reply, TestServer, eventually};
 
 use super::Test;
@@ -26,7 +26,7 @@ fn start_on_test_disk() -> (Test, Arc<TestDisk>) {
     // A script that waits for a long command must not cause `BUSY` replies.
     let setup = setup.set("busy-reply-threshold", 3_600_000);
     let server = InProcessServer::start_with_launcher(setup, |config, sources| {
-        start_on(disk.clone(), config, sources)
+        start_with_disk(disk.clone(), config, sources)
     });
     (Test::of(server), disk)
 }

@@ -94,7 +94,7 @@ impl Test {
     fn run(&mut self, steps: &[ModelStep], context: &str) {
         let requests: Vec<u8> =
             steps.iter().flat_map(|step| encode_request(&step.arguments())).collect();
-        let replies = self.client.exchange(&requests, steps.len());
+        let replies = self.client.send_and_receive(&requests, steps.len());
         check(steps, &replies, context);
     }
 
@@ -103,7 +103,7 @@ impl Test {
         let mut requests = word("MULTI");
         requests.extend(steps.iter().flat_map(|step| encode_request(&step.arguments())));
         requests.extend(word("EXEC"));
-        let mut replies = self.client.exchange(&requests, steps.len() + 2);
+        let mut replies = self.client.send_and_receive(&requests, steps.len() + 2);
         let Some(Reply::Array(replies)) = replies.pop() else { panic!("{context}: no replies") };
         check(steps, &replies, context);
     }
@@ -129,8 +129,9 @@ fn check(steps: &[ModelStep], replies: &[Reply], context: &str) {
     assert_eq!(steps.len(), replies.len(), "{context}");
     for (number, (step, reply)) in steps.iter().zip(replies).enumerate() {
         if !step.expected.matches(reply) {
-            let before: Vec<String> = steps[..number].iter().map(ModelStep::abbreviated).collect();
-            let shown = step.abbreviated();
+            let before: Vec<String> =
+                steps[..number].iter().map(ModelStep::abbreviated_command).collect();
+            let shown = step.abbreviated_command();
             let expected = &step.expected;
             panic!("{context}, after {before:#?}: {shown}\nnot {reply:?}, but {expected:?}");
         }
@@ -179,5 +180,5 @@ fn uncommitted_changes_are_seen_and_committed() {
 
 fn elements_in(store: &KvStore) -> u64 {
     let elements = store.keyspace(ELEMENTS.name, aryavarth::Keyspace::ordered()).unwrap();
-    elements.in_order(|view| view.elements_before(&[u8::MAX])).unwrap()
+    elements.in_order(|view| view.count_elements_before(&[u8::MAX])).unwrap()
 }

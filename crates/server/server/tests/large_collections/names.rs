@@ -55,18 +55,21 @@ impl HashModel {
                     line += &format!(" {name} {value}");
                     hash.insert(name, (value, None));
                 }
-                ModelStep::integer(line, hash.len() - before)
+                ModelStep::expect_integer(line, hash.len() - before)
             }
             2 => {
                 let removed = names.iter().filter(|name| hash.remove(*name).is_some()).count();
-                ModelStep::integer(format!("HDEL {key} {}", names.join(" ")), removed)
+                ModelStep::expect_integer(format!("HDEL {key} {}", names.join(" ")), removed)
             }
             _ => {
                 let is_new = !hash.contains_key(&names[0]);
                 if is_new {
                     hash.insert(names[0].clone(), ("new".to_owned(), None));
                 }
-                ModelStep::integer(format!("HSETNX {key} {} new", names[0]), usize::from(is_new))
+                ModelStep::expect_integer(
+                    format!("HSETNX {key} {} new", names[0]),
+                    usize::from(is_new),
+                )
             }
         }
     }
@@ -84,11 +87,11 @@ impl HashModel {
                 let count = names.len();
                 let names = names.join(" ");
                 let line = format!("HEXPIRE {key} {seconds} FIELDS {count} {names}");
-                ModelStep::integers(line, vec![1; count])
+                ModelStep::expect_integers(line, vec![1; count])
             }
             1 => {
                 let outcome = if hash.remove(&name).is_some() { 2 } else { -2 };
-                ModelStep::integers(format!("HEXPIRE {key} 0 FIELDS 1 {name}"), [outcome])
+                ModelStep::expect_integers(format!("HEXPIRE {key} 0 FIELDS 1 {name}"), [outcome])
             }
             2 => {
                 let before = hash.get_mut(&name).map(|(_, lifetime)| lifetime.take());
@@ -97,16 +100,19 @@ impl HashModel {
                     Some(None) => -1,
                     Some(Some(_)) => 1,
                 };
-                ModelStep::integers(format!("HPERSIST {key} FIELDS 1 {name}"), [outcome])
+                ModelStep::expect_integers(format!("HPERSIST {key} FIELDS 1 {name}"), [outcome])
             }
             3 => {
                 hash.insert(name.clone(), ("brief".to_owned(), Some(seconds)));
-                ModelStep::integer(format!("HSETEX {key} EX {seconds} FIELDS 1 {name} brief"), 1)
+                ModelStep::expect_integer(
+                    format!("HSETEX {key} EX {seconds} FIELDS 1 {name} brief"),
+                    1,
+                )
             }
             4 => {
                 let lifetime = hash.get(&name).and_then(|(_, lifetime)| *lifetime);
                 hash.insert(name.clone(), ("kept".to_owned(), lifetime));
-                ModelStep::integer(format!("HSETEX {key} KEEPTTL FIELDS 1 {name} kept"), 1)
+                ModelStep::expect_integer(format!("HSETEX {key} KEEPTTL FIELDS 1 {name} kept"), 1)
             }
             5 => {
                 let value = hash.get_mut(&name).map(|(value, lifetime)| {
@@ -121,7 +127,10 @@ impl HashModel {
                 let field = hash.get_mut(&name);
                 let outcome = if field.is_some() { 1 } else { -2 };
                 field.into_iter().for_each(|(_, lifetime)| *lifetime = Some(seconds));
-                ModelStep::integers(format!("HEXPIRE {key} {seconds} FIELDS 1 {name}"), [outcome])
+                ModelStep::expect_integers(
+                    format!("HEXPIRE {key} {seconds} FIELDS 1 {name}"),
+                    [outcome],
+                )
             }
         }
     }
@@ -131,8 +140,8 @@ impl HashModel {
         let hash = &self.0[number];
         let name = random_name(hash.keys(), random);
         match random.u8(..5) {
-            0 => ModelStep::integer(format!("HLEN {key}"), hash.len()),
-            1 => ModelStep::text(
+            0 => ModelStep::expect_integer(format!("HLEN {key}"), hash.len()),
+            1 => ModelStep::expect_string(
                 format!("HGET {key} {name}"),
                 hash.get(&name).map(|(value, _)| value),
             ),
@@ -176,7 +185,10 @@ impl Model for HashModel {
         if self.0[number].is_empty() && random.bool() {
             let long = long_element(random);
             self.0[number].insert("long".to_owned(), (long.clone(), None));
-            return ModelStep::integer(format!("HSET {} long {long}", key::<Hash>(number)), 1);
+            return ModelStep::expect_integer(
+                format!("HSET {} long {long}", key::<Hash>(number)),
+                1,
+            );
         }
         match random.u8(..20) {
             0 => keys::random_key_command(&mut self.0, random),
@@ -188,14 +200,15 @@ impl Model for HashModel {
 
     fn read_all(&self) -> Vec<ModelStep> {
         let read = |(number, hash): (usize, &Hash)| {
-            let length = ModelStep::integer(format!("HLEN {}", key::<Hash>(number)), hash.len());
+            let length =
+                ModelStep::expect_integer(format!("HLEN {}", key::<Hash>(number)), hash.len());
             [get_all(number, hash), length, lifetimes(number, hash)]
         };
         self.0.iter().enumerate().flat_map(read).collect()
     }
 
     fn remove_all(&self) -> Vec<ModelStep> {
-        keys::remove_all(&self.0)
+        keys::cleanup_steps(&self.0)
     }
 }
 
@@ -209,11 +222,11 @@ impl SetModel {
         match random.u8(..20) {
             0..8 => {
                 set.extend(names);
-                ModelStep::integer(format!("SADD {key} {line}"), set.len() - before)
+                ModelStep::expect_integer(format!("SADD {key} {line}"), set.len() - before)
             }
             8..14 => {
                 names.iter().for_each(|name| _ = set.remove(name));
-                ModelStep::integer(format!("SREM {key} {line}"), before - set.len())
+                ModelStep::expect_integer(format!("SREM {key} {line}"), before - set.len())
             }
             14 => {
                 let popped = std::mem::take(set).into_iter().collect();
@@ -224,7 +237,7 @@ impl SetModel {
                 let union: Set = self.0[one].union(&self.0[other]).cloned().collect();
                 self.0[target] = union;
                 let keys = [target, one, other].map(self::key::<Set>).join(" ");
-                ModelStep::integer(format!("SUNIONSTORE {keys}"), self.0[target].len())
+                ModelStep::expect_integer(format!("SUNIONSTORE {keys}"), self.0[target].len())
             }
             _ => {
                 let name = &names[0];
@@ -234,7 +247,10 @@ impl SetModel {
                     self.0[to].insert(name.clone());
                 }
                 let target = self::key::<Set>(to);
-                ModelStep::integer(format!("SMOVE {key} {target} {name}"), usize::from(was_there))
+                ModelStep::expect_integer(
+                    format!("SMOVE {key} {target} {name}"),
+                    usize::from(was_there),
+                )
             }
         }
     }
@@ -244,8 +260,8 @@ impl SetModel {
         let set = &self.0[number];
         let name = random_name(set.iter(), random);
         match random.u8(..4) {
-            0 => ModelStep::integer(format!("SCARD {key}"), set.len()),
-            1 => ModelStep::integer(
+            0 => ModelStep::expect_integer(format!("SCARD {key}"), set.len()),
+            1 => ModelStep::expect_integer(
                 format!("SISMEMBER {key} {name}"),
                 usize::from(set.contains(&name)),
             ),
@@ -270,7 +286,7 @@ impl Model for SetModel {
         if self.0[number].is_empty() && random.bool() {
             let long = long_element(random);
             self.0[number].insert(long.clone());
-            return ModelStep::integer(format!("SADD {} {long}", key::<Set>(number)), 1);
+            return ModelStep::expect_integer(format!("SADD {} {long}", key::<Set>(number)), 1);
         }
         match random.u8(..20) {
             0 => keys::random_key_command(&mut self.0, random),
@@ -281,13 +297,14 @@ impl Model for SetModel {
 
     fn read_all(&self) -> Vec<ModelStep> {
         let read = |(number, set): (usize, &Set)| {
-            let length = ModelStep::integer(format!("SCARD {}", key::<Set>(number)), set.len());
+            let length =
+                ModelStep::expect_integer(format!("SCARD {}", key::<Set>(number)), set.len());
             [members(number, set), length]
         };
         self.0.iter().enumerate().flat_map(read).collect()
     }
 
     fn remove_all(&self) -> Vec<ModelStep> {
-        keys::remove_all(&self.0)
+        keys::cleanup_steps(&self.0)
     }
 }

@@ -52,39 +52,45 @@ impl SortedSetModel {
                     line += &format!(" {score} {name}");
                     set.insert(name, score);
                 }
-                ModelStep::integer(line, set.len() - before)
+                ModelStep::expect_integer(line, set.len() - before)
             }
             4 | 5 => {
                 names.iter().for_each(|name| _ = set.remove(name));
-                ModelStep::integer(format!("ZREM {key} {}", names.join(" ")), before - set.len())
+                ModelStep::expect_integer(
+                    format!("ZREM {key} {}", names.join(" ")),
+                    before - set.len(),
+                )
             }
             6 => {
                 let score = set.entry(names[0].clone()).or_default();
                 *score += start;
-                ModelStep::text(format!("ZINCRBY {key} {start} {}", names[0]), Some(*score))
+                ModelStep::expect_string(
+                    format!("ZINCRBY {key} {start} {}", names[0]),
+                    Some(*score),
+                )
             }
             7 | 8 => {
                 members.truncate(random.usize(1..4));
                 remove(set, &members);
                 let count = members.len().max(1);
-                ModelStep::texts(format!("ZPOPMIN {key} {count}"), flat(&members))
+                ModelStep::expect_strings(format!("ZPOPMIN {key} {count}"), flat(&members))
             }
             9 => {
                 members.reverse();
                 members.truncate(random.usize(1..4));
                 remove(set, &members);
                 let count = members.len().max(1);
-                ModelStep::texts(format!("ZPOPMAX {key} {count}"), flat(&members))
+                ModelStep::expect_strings(format!("ZPOPMAX {key} {count}"), flat(&members))
             }
             10 => {
                 remove(set, &members[index_range(start, stop, before)]);
                 let line = format!("ZREMRANGEBYRANK {key} {start} {stop}");
-                ModelStep::integer(line, before - set.len())
+                ModelStep::expect_integer(line, before - set.len())
             }
             _ => {
                 set.retain(|_, score| !(start..=stop).contains(score));
                 let line = format!("ZREMRANGEBYSCORE {key} {start} {stop}");
-                ModelStep::integer(line, before - set.len())
+                ModelStep::expect_integer(line, before - set.len())
             }
         }
     }
@@ -140,32 +146,35 @@ impl SortedSetModel {
         let stop = random.i64(-12..12);
         let inside = |(score, _): &&(i64, String)| (start..=stop).contains(score);
         match random.u8(..8) {
-            0 => ModelStep::integer(format!("ZCARD {key}"), set.len()),
-            1 => ModelStep::text(format!("ZSCORE {key} {name}"), set.get(&name)),
+            0 => ModelStep::expect_integer(format!("ZCARD {key}"), set.len()),
+            1 => ModelStep::expect_string(format!("ZSCORE {key} {name}"), set.get(&name)),
             2 | 3 => {
                 let line = format!("ZRANK {key} {name}");
                 match members.iter().position(|(_, member)| *member == name) {
-                    Some(rank) => ModelStep::integer(line, rank),
-                    None => ModelStep::text(line, None::<String>),
+                    Some(rank) => ModelStep::expect_integer(line, rank),
+                    None => ModelStep::expect_string(line, None::<String>),
                 }
             }
             4 => {
                 let count = members.iter().filter(inside).count();
-                ModelStep::integer(format!("ZCOUNT {key} {start} {stop}"), count)
+                ModelStep::expect_integer(format!("ZCOUNT {key} {start} {stop}"), count)
             }
             5 => {
                 let found: Vec<(i64, String)> = members.iter().filter(inside).cloned().collect();
                 let line = format!("ZRANGEBYSCORE {key} {start} {stop} WITHSCORES");
-                ModelStep::texts(line, flat(&found))
+                ModelStep::expect_strings(line, flat(&found))
             }
             6 => {
                 members.reverse();
                 let found = flat(&members[index_range(start, stop, members.len())]);
-                ModelStep::texts(format!("ZREVRANGE {key} {start} {stop} WITHSCORES"), found)
+                ModelStep::expect_strings(
+                    format!("ZREVRANGE {key} {start} {stop} WITHSCORES"),
+                    found,
+                )
             }
             _ => {
                 let found = flat(&members[index_range(start, stop, members.len())]);
-                ModelStep::texts(format!("ZRANGE {key} {start} {stop} WITHSCORES"), found)
+                ModelStep::expect_strings(format!("ZRANGE {key} {start} {stop} WITHSCORES"), found)
             }
         }
     }
@@ -177,7 +186,10 @@ impl Model for SortedSetModel {
         if self.0[number].is_empty() && random.bool() {
             let long = long_element(random);
             self.0[number].insert(long.clone(), 1);
-            return ModelStep::integer(format!("ZADD {} 1 {long}", key::<SortedSet>(number)), 1);
+            return ModelStep::expect_integer(
+                format!("ZADD {} 1 {long}", key::<SortedSet>(number)),
+                1,
+            );
         }
         match random.u8(..20) {
             0 => keys::random_key_command(&mut self.0, random),
@@ -192,14 +204,14 @@ impl Model for SortedSetModel {
             let key = key::<SortedSet>(number);
             let members = flat(&in_order(set));
             [
-                ModelStep::texts(format!("ZRANGE {key} 0 -1 WITHSCORES"), members),
-                ModelStep::integer(format!("ZCARD {key}"), set.len()),
+                ModelStep::expect_strings(format!("ZRANGE {key} 0 -1 WITHSCORES"), members),
+                ModelStep::expect_integer(format!("ZCARD {key}"), set.len()),
             ]
         };
         self.0.iter().enumerate().flat_map(read).collect()
     }
 
     fn remove_all(&self) -> Vec<ModelStep> {
-        keys::remove_all(&self.0)
+        keys::cleanup_steps(&self.0)
     }
 }

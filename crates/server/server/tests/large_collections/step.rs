@@ -45,27 +45,27 @@ impl ModelStep {
         ModelStep { line, expected }
     }
 
-    pub fn integer(line: String, number: usize) -> ModelStep {
+    pub fn expect_integer(line: String, number: usize) -> ModelStep {
         ModelStep::new(line, ExpectedReply::Reply(Reply::Integer(number as i64)))
     }
 
-    pub fn integers(line: String, numbers: impl IntoIterator<Item = i64>) -> ModelStep {
+    pub fn expect_integers(line: String, numbers: impl IntoIterator<Item = i64>) -> ModelStep {
         let numbers = numbers.into_iter().map(Reply::Integer);
         ModelStep::new(line, ExpectedReply::Reply(Reply::Array(numbers.collect())))
     }
 
-    pub fn ok(line: String) -> ModelStep {
+    pub fn expect_ok(line: String) -> ModelStep {
         ModelStep::new(line, ExpectedReply::Reply(Reply::Simple("OK".to_owned())))
     }
 
-    pub fn text(line: String, text: Option<impl ToString>) -> ModelStep {
+    pub fn expect_string(line: String, text: Option<impl ToString>) -> ModelStep {
         ModelStep::new(
             line,
             ExpectedReply::Reply(text.map_or(Reply::Null, |text| bulk(&text.to_string()))),
         )
     }
 
-    pub fn texts(line: String, texts: impl IntoIterator<Item = String>) -> ModelStep {
+    pub fn expect_strings(line: String, texts: impl IntoIterator<Item = String>) -> ModelStep {
         let texts = texts.into_iter().map(|text| bulk(&text));
         ModelStep::new(line, ExpectedReply::Reply(Reply::Array(texts.collect())))
     }
@@ -75,7 +75,7 @@ impl ModelStep {
     }
 
     /// Formats the command for failure messages, truncating long arguments.
-    pub fn abbreviated(&self) -> String {
+    pub fn abbreviated_command(&self) -> String {
         let words = self.line.split(' ').map(|word| word.get(..60).unwrap_or(word));
         words.collect::<Vec<&str>>().join(" ")
     }

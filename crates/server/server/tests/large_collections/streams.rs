@@ -16,11 +16,11 @@ fn ids() -> impl Iterator<Item = String> {
 #[test]
 fn pending_entries_of_a_removed_group_are_removed() {
     let mut test = Test::new("os");
-    let create = || ModelStep::ok("XGROUP CREATE s g 0 MKSTREAM".to_owned());
+    let create = || ModelStep::expect_ok("XGROUP CREATE s g 0 MKSTREAM".to_owned());
     let all = ids().collect::<Vec<String>>().join(" ");
     let mut steps = vec![create()];
-    steps.extend(ids().map(|id| ModelStep::text(format!("XADD s {id} f v"), Some(id))));
-    steps.push(ModelStep::texts(format!("XCLAIM s g one 0 {all} FORCE JUSTID"), ids()));
+    steps.extend(ids().map(|id| ModelStep::expect_string(format!("XADD s {id} f v"), Some(id))));
+    steps.push(ModelStep::expect_strings(format!("XCLAIM s g one 0 {all} FORCE JUSTID"), ids()));
     test.run(&steps, "at the beginning");
     test.stop();
     assert_eq!(test.count_elements(), OTHERS + 2 + ENTRIES as u64);
@@ -28,17 +28,17 @@ fn pending_entries_of_a_removed_group_are_removed() {
 
     let first = || ["1-0".to_owned()];
     let replaced = [
-        ModelStep::integer("XGROUP DESTROY s g".to_owned(), 1),
+        ModelStep::expect_integer("XGROUP DESTROY s g".to_owned(), 1),
         create(),
-        ModelStep::texts("XCLAIM s g one 0 1 FORCE JUSTID".to_owned(), first()),
+        ModelStep::expect_strings("XCLAIM s g one 0 1 FORCE JUSTID".to_owned(), first()),
     ];
     test.run(&replaced, "with a new group");
     test.await_elements(OTHERS + 2 + 1);
     test.start();
     let remaining = [
-        ModelStep::integer("XLEN s".to_owned(), ENTRIES),
-        ModelStep::texts("XCLAIM s g two 0 1 2 JUSTID".to_owned(), first()),
-        ModelStep::integer("XACK s g 1 2".to_owned(), 1),
+        ModelStep::expect_integer("XLEN s".to_owned(), ENTRIES),
+        ModelStep::expect_strings("XCLAIM s g two 0 1 2 JUSTID".to_owned(), first()),
+        ModelStep::expect_integer("XACK s g 1 2".to_owned(), 1),
     ];
     test.run(&remaining, "after a sweep");
 }

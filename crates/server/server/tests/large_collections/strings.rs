@@ -41,7 +41,7 @@ fn bulk(line: String, bytes: &[u8]) -> ModelStep {
 
 fn get(number: usize, text: &[u8]) -> ModelStep {
     let line = format!("GET {}", key::<Text>(number));
-    if text.is_empty() { ModelStep::text(line, None::<String>) } else { bulk(line, text) }
+    if text.is_empty() { ModelStep::expect_string(line, None::<String>) } else { bulk(line, text) }
 }
 
 impl StringModel {
@@ -53,17 +53,17 @@ impl StringModel {
             0 => {
                 let letters = letters(random, END);
                 *text = letters.clone().into_bytes();
-                ModelStep::ok(format!("SET {key} {letters}"))
+                ModelStep::expect_ok(format!("SET {key} {letters}"))
             }
             1..4 => {
                 let letters = letters(random, 10_000);
                 overwrite(text, at, letters.as_bytes());
-                ModelStep::integer(format!("SETRANGE {key} {at} {letters}"), text.len())
+                ModelStep::expect_integer(format!("SETRANGE {key} {at} {letters}"), text.len())
             }
             4..7 if text.len() < END => {
                 let letters = letters(random, 10_000);
                 text.extend(letters.as_bytes());
-                ModelStep::integer(format!("APPEND {key} {letters}"), text.len())
+                ModelStep::expect_integer(format!("APPEND {key} {letters}"), text.len())
             }
             7..9 => {
                 let other = random.usize(..END);
@@ -81,7 +81,7 @@ impl StringModel {
                 let byte = *text.get(at).unwrap_or(&0);
                 overwrite(text, at, &[if is_set { byte | mask } else { byte & !mask }]);
                 let line = format!("SETBIT {key} {} {}", at * 8 + bit, u8::from(is_set));
-                ModelStep::integer(line, usize::from(byte & mask != 0))
+                ModelStep::expect_integer(line, usize::from(byte & mask != 0))
             }
         }
     }
@@ -92,10 +92,13 @@ impl StringModel {
         let from = random.usize(..END);
         let length = random.usize(1..10_000);
         match random.u8(..8) {
-            0 => ModelStep::integer(format!("STRLEN {key}"), text.len()),
+            0 => ModelStep::expect_integer(format!("STRLEN {key}"), text.len()),
             1 => {
                 let byte = text.get(from).unwrap_or(&0);
-                ModelStep::integer(format!("GETBIT {key} {}", from * 8 + 7), usize::from(byte & 1))
+                ModelStep::expect_integer(
+                    format!("GETBIT {key} {}", from * 8 + 7),
+                    usize::from(byte & 1),
+                )
             }
             2 => {
                 let byte = *text.get(from).unwrap_or(&0);
@@ -105,13 +108,13 @@ impl StringModel {
             }
             3 => {
                 let ones: u32 = text.iter().map(|byte| byte.count_ones()).sum();
-                ModelStep::integer(format!("BITCOUNT {key}"), ones as usize)
+                ModelStep::expect_integer(format!("BITCOUNT {key}"), ones as usize)
             }
             4 => {
                 let part = clipped(from..from + length, text);
                 let ones: u32 = part.iter().map(|byte| byte.count_ones()).sum();
                 let line = format!("BITCOUNT {key} {from} {}", from + length - 1);
-                ModelStep::integer(line, ones as usize)
+                ModelStep::expect_integer(line, ones as usize)
             }
             5 => {
                 let part = clipped(from..from + length, text);
@@ -144,13 +147,13 @@ impl Model for StringModel {
         let read = |(number, text): (usize, &Text)| {
             [
                 get(number, text),
-                ModelStep::integer(format!("STRLEN {}", key::<Text>(number)), text.len()),
+                ModelStep::expect_integer(format!("STRLEN {}", key::<Text>(number)), text.len()),
             ]
         };
         self.0.iter().enumerate().flat_map(read).collect()
     }
 
     fn remove_all(&self) -> Vec<ModelStep> {
-        keys::remove_all(&self.0)
+        keys::cleanup_steps(&self.0)
     }
 }

@@ -45,13 +45,13 @@ struct Measurement {
 
 /// Acquires the lock that serializes the tests, and excludes the calling thread's allocations from
 /// the count.
-pub fn lock_process() -> MutexGuard<'static, ()> {
+pub fn acquire_test_lock() -> MutexGuard<'static, ()> {
     static PROCESS: Mutex<()> = Mutex::new(());
-    ignore_thread();
+    stop_counting_this_thread();
     PROCESS.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-pub fn ignore_thread() {
+pub fn stop_counting_this_thread() {
     IS_CLIENT.set(true);
 }
 

@@ -113,7 +113,7 @@ impl MemoryCase {
     }
 
     /// Returns the requests that create the fixture keys used by this case.
-    pub fn fixtures(&self) -> String {
+    pub fn fixture_requests(&self) -> String {
         let used = FIXTURES.iter().filter(|(key, _)| self.text.split(' ').any(|it| it == *key));
         used.map(|(key, fill)| format!("{fill} ; RENAME new {key} ; ")).collect()
     }
@@ -133,20 +133,21 @@ pub struct CaseSizes {
 impl CaseSizes {
     /// Returns whether these sizes make `case` any larger. If they specify long arguments, the case
     /// must have such an argument. Otherwise, it must contain a repeated group.
-    pub fn enlarges(&self, case: &MemoryCase) -> bool {
-        let text = case.fixtures() + &case.text;
+    pub fn affects_case(&self, case: &MemoryCase) -> bool {
+        let text = case.fixture_requests() + &case.text;
         let few = CaseSizes { many: 2, ..*self };
         let plain = match (self.long, self.width) {
             ([], 0) => CaseSizes { many: 4, ..few },
             _ => CaseSizes { long: &[], width: 0, ..few },
         };
-        let packed = |it: CaseSizes| it.requests(&text, &[]).into_iter().map(|it| it.packed());
+        let packed =
+            |it: CaseSizes| it.expand_requests(&text, &[]).into_iter().map(|it| it.to_resp_bytes());
         packed(few).ne(packed(plain))
     }
 
     /// Expands the template `text` into requests. The placeholder `dump` is replaced by the `dump`
     /// argument, which is the reply to an earlier request.
-    pub fn requests(&self, text: &str, dump: &[u8]) -> Vec<Command> {
+    pub fn expand_requests(&self, text: &str, dump: &[u8]) -> Vec<Command> {
         let mut words = Vec::new();
         for (place, part) in text.split(['{', '}']).enumerate() {
             let part: Vec<&str> = part.split_whitespace().collect();

@@ -58,7 +58,7 @@ impl Observed {
             stream.get_ref().set_read_timeout(None).unwrap();
             let sender = sender.clone();
             std::thread::spawn(move || {
-                allocator::ignore_thread();
+                allocator::stop_counting_this_thread();
                 let mut bytes = vec![0; 1 << 20];
                 while let Ok(length @ 1..) = stream.read(&mut bytes) {
                     if bytes[..length].ends_with(b"marker\r\n") {
@@ -83,16 +83,16 @@ impl Observed {
         eventually("all keys are removed", || {
             self.operator.first_error(&[cmd("FLUSHALL")]).is_none()
         });
-        self.operator.run(&shape.requests(&case.fixtures(), &[]));
+        self.operator.run(&shape.expand_requests(&case.fixture_requests(), &[]));
         let mut client = self.host.client();
         client.run(&[parse_command("HELLO 3"), parse_command("CLIENT TRACKING ON NOLOOP")]);
         let (before, during) = case.setup_and_measured_requests();
         let dump = client
-            .send_requests(&shape.requests(before, &[]))
+            .send_requests(&shape.expand_requests(before, &[]))
             .unwrap()
             .into_iter()
             .find_map(|it| if let Value::Bulk(bytes) = it { Some(bytes) } else { None });
-        let requests = shape.requests(during, &dump.unwrap_or_default());
+        let requests = shape.expand_requests(during, &dump.unwrap_or_default());
         self.await_messages();
         let server = self.host.server().clone();
         let mut error = None;
@@ -106,7 +106,7 @@ impl Observed {
 
 /// Runs the cases that contain one of the comma-separated strings in `chosen`.
 fn check(chosen: &str, shapes: impl IntoIterator<Item = CaseSizes>) {
-    let _process = allocator::lock_process();
+    let _process = allocator::acquire_test_lock();
     let only = std::env::var("ONLY").ok();
     let mut faults = Vec::new();
     let mut cases = cases::all_cases();
@@ -117,7 +117,7 @@ fn check(chosen: &str, shapes: impl IntoIterator<Item = CaseSizes>) {
         let mut observed = Observed::start();
         // Skip the cases that these argument sizes do not affect. Every case still runs once, when
         // all kinds of arguments are long.
-        let cases = cases.iter().filter(|case| shape.long == KINDS || shape.enlarges(case));
+        let cases = cases.iter().filter(|case| shape.long == KINDS || shape.affects_case(case));
         for (number, case) in (1..).zip(cases) {
             for attempt in 1..=ATTEMPTS {
                 if attempt > 1 || number % CASES_OF_SERVER == 0 {

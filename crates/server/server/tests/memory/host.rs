@@ -52,7 +52,7 @@ impl Client {
     pub fn send_requests(&mut self, requests: &[Command]) -> Option<Vec<Value>> {
         let mut bytes = Vec::new();
         let mut replies = Vec::new();
-        requests.iter().chain([&cmd("ECHO").arg("end")]).for_each(|it| it.pack_into(&mut bytes));
+        requests.iter().chain([&cmd("ECHO").arg("end")]).for_each(|it| it.encode_into(&mut bytes));
         self.connection.send(&bytes).ok()?;
         loop {
             match self.connection.receive() {

@@ -17,7 +17,7 @@ const EVENTS: (&str, &str) = ("notify-keyspace-events", "AKEm");
 const MAX_ALLOCATED: isize = 32 << 20;
 
 fn requests(text: &str, many: usize) -> Vec<Command> {
-    CaseSizes { long: &["label"], width: 0, many }.requests(text, &[])
+    CaseSizes { long: &["label"], width: 0, many }.expand_requests(text, &[])
 }
 
 /// Sends the requests, asserts that the server's allocations stay below `MAX_ALLOCATED`, and
@@ -48,7 +48,7 @@ fn subscriber(host: &MeasuredServer, patterns: usize) -> Client {
 
 #[test]
 fn a_sort_by_one_long_value_is_refused() {
-    let _process = allocator::lock_process();
+    let _process = allocator::acquire_test_lock();
     let host = MeasuredServer::start(&[LIMIT]);
     host.client().run(&requests("RPUSH l { 1 }", 2000));
     host.client().run(&[parse_command("SET v1").arg(vec![b'x'; 1 << 20])]);
@@ -59,7 +59,7 @@ fn a_sort_by_one_long_value_is_refused() {
 #[test]
 fn many_messages_for_many_patterns_end_only_their_subscriber() {
     let output = ("client-output-buffer-limit", "pubsub 256kb 0 0");
-    let _process = allocator::lock_process();
+    let _process = allocator::acquire_test_lock();
     for text in ["MSET { key 1 }", "MGET { name }", "{ PUBLISH _ 1 ; }"] {
         let host = MeasuredServer::start(&[LIMIT, EVENTS, output]);
         let _subscriber = subscriber(&host, 1000);
@@ -70,7 +70,7 @@ fn many_messages_for_many_patterns_end_only_their_subscriber() {
 
 #[test]
 fn many_events_arrive_in_order_at_earlier_subscribers_only() {
-    let _process = allocator::lock_process();
+    let _process = allocator::acquire_test_lock();
     let host = MeasuredServer::start(&[EVENTS, ("io-threads", "2")]);
     let mut early = [subscriber(&host, 2), subscriber(&host, 2)];
     host.client().run(&requests("MSET { key 1 } ; DEL k:1", 2000));
@@ -94,7 +94,7 @@ fn many_events_arrive_in_order_at_earlier_subscribers_only() {
 
 #[test]
 fn nested_prefixes_do_not_multiply_invalidated_keys() {
-    let _process = allocator::lock_process();
+    let _process = allocator::acquire_test_lock();
     let host = MeasuredServer::start(&[]);
     let prefixes: Vec<String> = (1..=100).map(|length| "a".repeat(length)).collect();
     let mut trackers: Vec<Client> = prefixes.iter().map(|_| host.client()).collect();
@@ -114,7 +114,7 @@ fn nested_prefixes_do_not_multiply_invalidated_keys() {
 
 #[test]
 fn invalidated_keys_leave_the_table_of_tracked_keys() {
-    let _process = allocator::lock_process();
+    let _process = allocator::acquire_test_lock();
     let host = MeasuredServer::start(&[]);
     let mut client = host.client();
     let round = requests("GET label ; SET label 1", 0);
@@ -125,7 +125,7 @@ fn invalidated_keys_leave_the_table_of_tracked_keys() {
 
 #[test]
 fn a_change_with_a_very_long_description_is_refused_whole() {
-    let _process = allocator::lock_process();
+    let _process = allocator::acquire_test_lock();
     let host = MeasuredServer::start(&[LIMIT, ("changes-keep", "1h")]);
     host.client().run(&requests("{ XADD x i F V ; } XGROUP CREATE x G 0", 1000));
     assert_refused(&host, &requests("XREADGROUP GROUP G label STREAMS x >", 0));
@@ -135,7 +135,7 @@ fn a_change_with_a_very_long_description_is_refused_whole() {
 
 #[test]
 fn patterns_with_many_stars_are_small_and_match() {
-    let _process = allocator::lock_process();
+    let _process = allocator::acquire_test_lock();
     let host = MeasuredServer::start(&[LIMIT]);
     let key = format!("{}z", "-ab-c".repeat(10));
     host.client().run(&[cmd("SET").arg(&key).arg("1")]);
@@ -150,7 +150,7 @@ fn patterns_with_many_stars_are_small_and_match() {
 
 #[test]
 fn writes_that_fit_as_requests_are_not_refused() {
-    let _process = allocator::lock_process();
+    let _process = allocator::acquire_test_lock();
     let host = MeasuredServer::start(&[LIMIT, ("changes-keep", "1h")]);
     let mut client = host.client();
     let value = vec![b'x'; 5 << 20];
@@ -167,7 +167,7 @@ fn writes_that_fit_as_requests_are_not_refused() {
 
 #[test]
 fn a_popped_element_reaches_its_client_although_two_copies_exceed_the_limit() {
-    let _process = allocator::lock_process();
+    let _process = allocator::acquire_test_lock();
     let host = MeasuredServer::start(&[LIMIT]);
     let mut client = host.client();
     let value = vec![b'x'; 5 << 20];
@@ -188,7 +188,7 @@ fn replies(client: &mut Client, text: &str) -> Vec<Value> {
 #[test]
 fn a_write_whose_reply_is_cut_is_undone() {
     let output = ("client-output-buffer-limit", "normal 100kb 0 0");
-    let _process = allocator::lock_process();
+    let _process = allocator::acquire_test_lock();
     let host = MeasuredServer::start(&[output]);
     let mut client = host.client();
     let long_script = "EVAL for\ti=1,1e7\tdo\tend\treturn(redis.call('LPOP','l')) 0";
@@ -229,7 +229,7 @@ fn a_write_whose_reply_is_cut_is_undone() {
 #[test]
 fn a_change_of_an_index_whose_reply_is_cut_is_undone() {
     let output = ("client-output-buffer-limit", "normal 100kb 0 0");
-    let _process = allocator::lock_process();
+    let _process = allocator::acquire_test_lock();
     let host = MeasuredServer::start(&[output]);
     let mut client = host.client();
     client.run(&[
@@ -243,10 +243,10 @@ fn a_change_of_an_index_whose_reply_is_cut_is_undone() {
 #[test]
 fn a_waiting_client_gets_its_element_beyond_the_hard_limit() {
     let output = ("client-output-buffer-limit", "normal 100kb 0 0");
-    let _process = allocator::lock_process();
+    let _process = allocator::acquire_test_lock();
     let host = MeasuredServer::start(&[output]);
     let [mut waiting, mut writer] = [(); 2].map(|()| host.client());
-    waiting.connection.send(&parse_command("BLPOP l 0").packed()).unwrap();
+    waiting.connection.send(&parse_command("BLPOP l 0").to_resp_bytes()).unwrap();
     eventually("the client waits", || {
         let info = replies(&mut writer, "INFO clients");
         String::from_utf8_lossy(info[0].bytes().unwrap()).contains("blocked_clients:1")
@@ -262,7 +262,7 @@ fn the_hard_limit_drops_no_reply_of_a_committed_write() {
     // With `durability always`, replies are held until their sync, so the replies of a pipeline
     // accumulate.
     let settings = [output, ("durability", "always")];
-    let _process = allocator::lock_process();
+    let _process = allocator::acquire_test_lock();
     let host = MeasuredServer::start(&settings);
     let mut client = host.client();
     let items = [40, 90, 1, 200].map(|it| vec![b'x'; it << 10]);
@@ -276,7 +276,7 @@ fn the_hard_limit_drops_no_reply_of_a_committed_write() {
 
 #[test]
 fn a_transaction_whose_reply_exceeds_the_memory_of_clients_is_undone() {
-    let _process = allocator::lock_process();
+    let _process = allocator::acquire_test_lock();
     let host = MeasuredServer::start(&[LIMIT]);
     let mut client = host.client();
     client.run(&[parse_command("SET s").arg(vec![b'x'; 1 << 20]), parse_command("RPUSH l a")]);
@@ -287,7 +287,7 @@ fn a_transaction_whose_reply_exceeds_the_memory_of_clients_is_undone() {
 
 #[test]
 fn the_parts_of_a_restore_are_limited() {
-    let _process = allocator::lock_process();
+    let _process = allocator::acquire_test_lock();
     let host = MeasuredServer::start(&[LIMIT]);
     let mut client = host.client();
     client.run(&[parse_command("REPLACEDATA BEGIN")]);
@@ -301,10 +301,10 @@ fn the_parts_of_a_restore_are_limited() {
 
 #[test]
 fn requests_of_nodes_count_and_are_not_evicted() {
-    let _process = allocator::lock_process();
+    let _process = allocator::acquire_test_lock();
     let host = MeasuredServer::start(&[LIMIT]);
     let (requests, replies) =
-        PeerRequests::new(parse_command("SET k").arg(vec![b'x'; 12 << 20]).packed());
+        PeerRequests::new(parse_command("SET k").arg(vec![b'x'; 12 << 20]).to_resp_bytes());
     let from = NodeId(2);
     let protocol = Protocol::Two;
     let database = Database::FIRST;
@@ -323,7 +323,7 @@ fn requests_of_nodes_count_and_are_not_evicted() {
 
 #[test]
 fn an_idle_connection_retains_nothing_from_a_request_with_many_arguments() {
-    let _process = allocator::lock_process();
+    let _process = allocator::acquire_test_lock();
     let host = MeasuredServer::start(&[]);
     let request = [&b"*100000\r\n"[..], &b"$0\r\n\r\n".repeat(100_000), b"*"].concat();
     let before = allocator::allocated_bytes();
@@ -342,7 +342,7 @@ fn an_idle_connection_retains_nothing_from_a_request_with_many_arguments() {
 
 #[test]
 fn a_transaction_or_script_that_lacks_memory_writes_nothing() {
-    let _process = allocator::lock_process();
+    let _process = allocator::acquire_test_lock();
     let host = MeasuredServer::start(&[LIMIT]);
     host.client().run(&[parse_command("SET v").arg(vec![b'x'; 2 << 20])]);
     let script = "redis.call('INCR', 'n') for i = 1, 20 do redis.call('COPY', 'v', 'c' .. i) end";
@@ -356,10 +356,10 @@ fn a_transaction_or_script_that_lacks_memory_writes_nothing() {
 
 #[test]
 fn a_flush_holds_few_long_keys_at_a_time() {
-    let _process = allocator::lock_process();
+    let _process = allocator::acquire_test_lock();
     let host = MeasuredServer::start(&[LIMIT]);
     let shape = CaseSizes { long: &[], width: LONG_ARGUMENT_BYTES, many: 600 };
-    host.client().run(&shape.requests("{ SET key 1 ; }", &[]));
+    host.client().run(&shape.expand_requests("{ SET key 1 ; }", &[]));
     assert_refused(&host, &requests("MULTI ; FLUSHALL ; EXEC", 0));
     assert_eq!(attack(&host, &[cmd("FLUSHALL")]), None);
     assert_eq!(host.client().send_requests(&[cmd("DBSIZE")]), Some(vec![Value::Integer(0)]));

@@ -65,7 +65,7 @@ fn check<W: Write>(
 
 #[track_caller]
 fn check_all<W: Write>(host: &MeasuredServer, most: isize, open: impl Fn() -> W) {
-    let long = parse_command("HELLO 3").arg(vec![b'x'; 16_000]).packed();
+    let long = parse_command("HELLO 3").arg(vec![b'x'; 16_000]).to_resp_bytes();
     let many_words = [&b"a ".repeat(8000)[..], b"\r\n", &[b'x'; 16_000]].concat();
     check(host, CONNECTIONS, most, &open, &[long, many_words].concat());
     // Send enough requests for the replies to overflow the kernel's socket buffers.
@@ -75,7 +75,7 @@ fn check_all<W: Write>(host: &MeasuredServer, most: isize, open: impl Fn() -> W)
 
 #[test]
 fn an_unauthenticated_client_holds_little_memory_on_a_plain_port() {
-    let _process = allocator::lock_process();
+    let _process = allocator::acquire_test_lock();
     let port = port();
     let host = MeasuredServer::start(&[("requirepass", "secret"), ("port", &port)]);
     check_all(&host, PLAIN, || connect(&port));
@@ -88,7 +88,7 @@ fn an_unauthenticated_client_holds_little_memory_on_a_plain_port() {
 
 #[test]
 fn an_unauthenticated_client_that_reads_gets_all_replies_and_can_log_in() {
-    let _process = allocator::lock_process();
+    let _process = allocator::acquire_test_lock();
     let host = MeasuredServer::start(&[("requirepass", "secret")]);
     let pings = vec![parse_command("PING"); 1000];
     let requests = [&pings[..], &[parse_command("AUTH secret")], &pings].concat();
@@ -97,7 +97,7 @@ fn an_unauthenticated_client_that_reads_gets_all_replies_and_can_log_in() {
 
 #[test]
 fn an_unauthenticated_client_holds_little_memory_with_tls() {
-    let _process = allocator::lock_process();
+    let _process = allocator::acquire_test_lock();
     let port = port();
     let identity = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let mut file = tempfile::NamedTempFile::new().unwrap();
@@ -128,7 +128,7 @@ fn an_unauthenticated_client_holds_little_memory_with_tls() {
 
 #[test]
 fn an_unauthenticated_client_holds_little_memory_at_a_follower_and_its_sentinel_port() {
-    let _process = allocator::lock_process();
+    let _process = allocator::acquire_test_lock();
     let mut secret = tempfile::NamedTempFile::new().unwrap();
     secret.write_all(b"VGhlIHNlY3JldCBvZiBhIHRlc3Qgb2YgbWVtb3J5IQ==").unwrap();
     let peers = [port(), port()].map(|port| format!("127.0.0.1:{port}"));

@@ -27,7 +27,10 @@ pub fn http_request(address: SocketAddr, request: &str) -> (u16, String) {
 }
 
 pub fn get(service: &Service, path: &str) -> (u16, String) {
-    http_request(service.admin(), &format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n"))
+    http_request(
+        service.admin_address(),
+        &format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n"),
+    )
 }
 
 /// One metric sample: its name, its labels other than `le`, its `le` bucket bound, and its value.
@@ -228,7 +231,7 @@ fn all_pages_are_there() {
 fn a_failed_sync_is_reported() {
     let service = Service::start(&[]);
     service.server().log.metrics.record_sync(Duration::from_millis(1), &Err::<(), ()>(()));
-    let reason = aryavarth_server::probe_health(service.admin()).unwrap_err().to_string();
+    let reason = aryavarth_server::probe_health(service.admin_address()).unwrap_err().to_string();
     assert!(reason.starts_with("READONLY The store takes no writes"), "{reason}");
     for page in ["/healthz", "/readyz"] {
         let (status, text) = get(&service, page);
@@ -244,7 +247,7 @@ fn a_failed_sync_is_reported() {
 #[test]
 fn bad_requests_are_refused_and_disturb_no_other_client() {
     let service = Service::start(&[]);
-    let refused = |text: &str| http_request(service.admin(), text).0;
+    let refused = |text: &str| http_request(service.admin_address(), text).0;
     assert_eq!(get(&service, "/nothing").0, 404);
     assert_eq!(refused("POST /metrics HTTP/1.1\r\nHost: x\r\nContent-Length: 9\r\n\r\n"), 405);
     assert_eq!(refused("nonsense\r\n\r\n"), 400);
@@ -261,7 +264,7 @@ fn slow_clients_do_not_lock_out_new_ones() {
     let service = Service::start(&[]);
     let slow: Vec<TcpStream> = (0..300)
         .map(|_| {
-            let mut stream = TcpStream::connect(service.admin()).unwrap();
+            let mut stream = TcpStream::connect(service.admin_address()).unwrap();
             stream.write_all(b"GET /metrics HTTP/1.1\r\nHost:").unwrap();
             stream
         })

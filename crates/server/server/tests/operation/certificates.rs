@@ -11,7 +11,7 @@ use rustls::{ClientConfig, RootCertStore, SupportedProtocolVersion};
 use super::service::write;
 
 /// A self-signed certificate authority that issues test certificates.
-pub struct Authority {
+pub struct CertificateAuthority {
     issuer: Issuer<'static, KeyPair>,
     pub pem: String,
 }
@@ -23,24 +23,24 @@ pub struct Identity {
     pub key: String,
 }
 
-impl Authority {
-    pub fn new() -> Authority {
+impl CertificateAuthority {
+    pub fn new() -> CertificateAuthority {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         let key = KeyPair::generate().unwrap();
         let pem = params.self_signed(&key).unwrap().pem();
-        Authority { issuer: Issuer::new(params, key), pem }
+        CertificateAuthority { issuer: Issuer::new(params, key), pem }
     }
 
     /// Issues a certificate for `localhost` and `127.0.0.1`.
     pub fn issue_certificate(&self) -> Identity {
-        self.sign_params(Authority::params())
+        self.sign_params(CertificateAuthority::params())
     }
 
     /// Issues a certificate that expired long ago.
     pub fn issue_expired_certificate(&self) -> Identity {
-        let mut params = Authority::params();
+        let mut params = CertificateAuthority::params();
         params.not_before = rcgen::date_time_ymd(2019, 1, 1);
         params.not_after = rcgen::date_time_ymd(2020, 1, 1);
         self.sign_params(params)
@@ -65,35 +65,35 @@ impl Identity {
 }
 
 /// A temporary directory with the certificate, key and CA files for a server.
-pub struct TlsFiles {
+pub struct TlsTestFiles {
     directory: tempfile::TempDir,
 }
 
-impl TlsFiles {
+impl TlsTestFiles {
     /// Writes the TLS files for a server that presents `identity` and verifies clients against
     /// `authority`.
-    pub fn new(identity: &Identity, authority: &Authority) -> TlsFiles {
-        let files = TlsFiles { directory: tempfile::tempdir().unwrap() };
+    pub fn new(identity: &Identity, authority: &CertificateAuthority) -> TlsTestFiles {
+        let files = TlsTestFiles { directory: tempfile::tempdir().unwrap() };
         files.write_identity(identity);
-        write(&files.authority(), &authority.pem);
+        write(&files.ca_path(), &authority.pem);
         files
     }
 
     /// Overwrites the certificate and key files with `identity`.
     pub fn write_identity(&self, identity: &Identity) {
-        write(&self.certificate(), &identity.certificate);
-        write(&self.key(), &identity.key);
+        write(&self.certificate_path(), &identity.certificate);
+        write(&self.key_path(), &identity.key);
     }
 
-    pub fn certificate(&self) -> PathBuf {
+    pub fn certificate_path(&self) -> PathBuf {
         self.directory.path().join("server.crt")
     }
 
-    pub fn key(&self) -> PathBuf {
+    pub fn key_path(&self) -> PathBuf {
         self.directory.path().join("server.key")
     }
 
-    pub fn authority(&self) -> PathBuf {
+    pub fn ca_path(&self) -> PathBuf {
         self.directory.path().join("ca.crt")
     }
 
@@ -101,9 +101,9 @@ impl TlsFiles {
     pub fn settings(&self, others: &[(&str, &str)]) -> Vec<(String, String)> {
         let text = |path: &Path| path.display().to_string();
         let own = [
-            ("tls-cert-file", text(&self.certificate())),
-            ("tls-key-file", text(&self.key())),
-            ("tls-ca-cert-file", text(&self.authority())),
+            ("tls-cert-file", text(&self.certificate_path())),
+            ("tls-key-file", text(&self.key_path())),
+            ("tls-ca-cert-file", text(&self.ca_path())),
         ];
         let others = others.iter().map(|(name, value)| (*name, (*value).to_owned()));
         own.into_iter().chain(others).map(|(name, value)| (name.to_owned(), value)).collect()
@@ -113,7 +113,7 @@ impl TlsFiles {
 /// Builds a TLS client configuration that trusts `trusted` and optionally presents the client
 /// certificate `shown`.
 pub fn tls_client_config(
-    trusted: &Authority,
+    trusted: &CertificateAuthority,
     shown: Option<&Identity>,
     versions: &[&'static SupportedProtocolVersion],
 ) -> Arc<ClientConfig> {

@@ -5,7 +5,7 @@ use std::net::Shutdown;
 use std::time::Duration;
 
 use aryavarth_connections::clients::ConnectionEvent;
-use aryavarth_server::start_on;
+use aryavarth_server::start_with_disk;
 use aryavarth_testkit::{TestServer, eventually};
 
 use super::service::{Service, assert_reply, is_closed};
@@ -95,12 +95,12 @@ fn requests_before_a_discarded_paused_command_are_answered() {
 fn who_pauses_writes_is_answered_once_a_long_one_has_ended() {
     let disk = TestDisk::new();
     let host = InProcessServer::start_with_launcher(TestServer::new(), |config, sources| {
-        start_on(disk.clone(), config, sources)
+        start_with_disk(disk.clone(), config, sources)
     });
     let mut other = host.connect_raw();
     let mut writer = host.connect_raw();
     assert_reply(&mut writer, "SETRANGE source 33554431 x\r\n", ":33554432\r\n");
-    eventually("no job writes", || host.server().jobs.writing_jobs().all_finished());
+    eventually("no job writes", || host.server().jobs.pending_write_jobs().all_finished());
     let long = format!("BITOP OR target{}\r\n", " source".repeat(8));
     let held = disk.suspend_job(1, || writer.write_all(long.as_bytes()).unwrap());
     other.write_all(b"CLIENT PAUSE 1000000 WRITE\r\nSTRLEN target\r\n").unwrap();

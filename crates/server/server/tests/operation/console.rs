@@ -5,13 +5,13 @@ use std::io::{Read, Write};
 use std::net::Shutdown;
 use std::time::{Duration, Instant};
 
-use aryavarth_acl::{DelayedError, LoginAttempt};
+use aryavarth_acl::{LoginAttempt, LoginErrorDelay};
 use aryavarth_base::clock;
 use aryavarth_testkit::{eventually, poll};
 use serde_json::{Value, json};
 
 use super::admin::http_request;
-use super::certificates::{Authority, TlsFiles};
+use super::certificates::{CertificateAuthority, TlsTestFiles};
 use super::service::{Service, assert_reply, connect};
 
 const PASSWORD: (&str, &str) = ("requirepass", "open-sesame");
@@ -38,7 +38,7 @@ impl<'s> Browser<'s> {
         let length = body.len();
         let text =
             format!("{method} {path} HTTP/1.1\r\n{headers}Content-Length: {length}\r\n\r\n{body}");
-        let (status, text) = http_request(self.service.admin(), &text);
+        let (status, text) = http_request(self.service.admin_address(), &text);
         (status, serde_json::from_str(&text).unwrap_or(Value::String(text)))
     }
 
@@ -199,15 +199,21 @@ fn a_delayed_login_frees_its_client_when_the_browser_leaves() {
     let server = service.server();
     // Record failed logins dated one hour ahead, which delays all logins from this address until
     // then.
-    let attempt =
-        LoginAttempt { address: service.admin().ip(), user: b"default", password: b"guess" };
-    let later = clock::monotonic() + Duration::from_secs(3600);
+    let attempt = LoginAttempt {
+        address: service.admin_address().ip(),
+        user: b"default",
+        password: b"guess",
+    };
+    let later = clock::monotonic_now() + Duration::from_secs(3600);
     for _ in 0..4 {
-        server.acl.failed_logins.throttle(&attempt, later, &mut DelayedError::default(), || false);
+        server
+            .acl
+            .failed_logins
+            .throttle(&attempt, later, &mut LoginErrorDelay::default(), || false);
     }
     let body = r#"{"user": "default", "password": "wrong"}"#;
     let head = format!("Host: localhost\r\n{PAGE}Content-Length: {}", body.len());
-    let mut browser = connect(service.admin().port());
+    let mut browser = connect(service.admin_address().port());
     write!(browser, "POST /api/session HTTP/1.1\r\n{head}\r\n\r\n{body}").unwrap();
     eventually("the login waits", || server.clients.traffic().received > 0);
     assert_eq!(server.clients.count(), 1);
@@ -230,8 +236,8 @@ fn the_console_does_not_bypass_the_permissions_of_a_unix_socket() {
 
 #[test]
 fn the_console_does_not_bypass_client_certificates() {
-    let authority = Authority::new();
-    let files = TlsFiles::new(&authority.issue_certificate(), &authority);
+    let authority = CertificateAuthority::new();
+    let files = TlsTestFiles::new(&authority.issue_certificate(), &authority);
     let settings = files.settings(&[PASSWORD, ("port", "0"), ("tls-auth-clients", "optional")]);
     let settings: Vec<(&str, &str)> =
         settings.iter().map(|(name, value)| (&**name, &**value)).collect();
@@ -381,7 +387,7 @@ fn only_a_failed_write_says_that_a_change_may_have_been_made() {
         ("/api/commands", json!({ "database": 0, "commands": [["DEL", "k"]] }), true),
         ("/api/prompt", json!({ "database": 0, "line": "DEL k" }), true),
     ];
-    let admin = service.admin();
+    let admin = service.admin_address();
     let headers = &browser.headers;
     std::thread::scope(|scope| {
         for (path, body, writes) in requests {

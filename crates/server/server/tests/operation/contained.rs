@@ -112,7 +112,7 @@ fn a_panic_in_pure_work_is_an_error_that_undoes_its_transaction() {
 /// Pipelined commands share one write batch, so a panicking command may have overwritten an element
 /// that an earlier command wrote.
 #[test]
-fn a_command_that_panics_leaves_the_other_writes_of_its_batch() {
+fn a_panicking_command_preserves_other_writes_in_its_batch() {
     let mut it = Planted::start();
     let long = "x".repeat(9000);
     let many = "1 ".repeat(6000) + "1";

@@ -219,7 +219,7 @@ fn set_all(server: &TestServer, keys: impl Iterator<Item = usize>) -> Vec<Reply>
     let set = |key: &usize| encode_request(&["SET", &key.to_string(), &"x".repeat(VALUE)]);
     let keys: Vec<usize> = keys.collect();
     let replies = keys.chunks(50).flat_map(|keys| {
-        client.exchange(&keys.iter().flat_map(set).collect::<Vec<u8>>(), keys.len())
+        client.send_and_receive(&keys.iter().flat_map(set).collect::<Vec<u8>>(), keys.len())
     });
     replies.filter(Reply::has_error).collect()
 }

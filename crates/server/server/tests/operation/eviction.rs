@@ -19,9 +19,9 @@ const PIPELINE: usize = 16;
 
 /// Returns the data size in bytes that counts toward `maxmemory`, waiting until it has been
 /// computed.
-pub fn counted_data_bytes(service: &Service) -> u64 {
+pub fn maxmemory_usage_bytes(service: &Service) -> u64 {
     let server = service.server();
-    eventually("the data is counted", || !server.data.is_initial_count_running());
+    eventually("the data is counted", || !server.data.is_initial_size_scan_running());
     server.data.dataset_bytes().unwrap()
 }
 
@@ -41,11 +41,11 @@ fn fill(service: &Service, name: &str, keys: usize) -> u64 {
         };
         let requests: String = (first..first + PIPELINE).map(set).collect();
         assert_reply(&mut client, &requests, &"+OK\r\n".repeat(PIPELINE));
-        peak = peak.max(counted_data_bytes(service));
+        peak = peak.max(maxmemory_usage_bytes(service));
         // Wait for backpressure to start, because writes continue until the eviction thread notices
         // the excess, and that thread may be delayed.
         eventually("a large excess makes writes wait", || {
-            counted_data_bytes(service) <= LIMIT + SEGMENT / 2
+            maxmemory_usage_bytes(service) <= LIMIT + SEGMENT / 2
                 || service.server().data.write_admission() == WriteAdmission::Waiting
         });
     }
@@ -69,7 +69,7 @@ fn check_limits(service: &Service, policy: &str) {
     // Disk usage must return within its bound even while clients keep writing.
     eventually(&format!("{policy}: the disk use stays"), || {
         fill(service, "more", PIPELINE);
-        service.disk_use() <= LIMIT * 3 / 2 + 2 * SEGMENT
+        service.disk_usage() <= LIMIT * 3 / 2 + 2 * SEGMENT
     });
 }
 
@@ -81,7 +81,10 @@ fn a_large_excess_makes_writes_wait_until_it_is_evicted() {
     let data = &service.server().data;
     // Lock the write queue to prevent any eviction.
     let queue = data.lock_queue(QueueId::FIRST);
-    data.set_only_limit(Bytes(size * LIMIT / (LIMIT + SEGMENT / 2)), EvictionPolicy::AllKeysLru);
+    data.set_limit_without_eviction(
+        Bytes(size * LIMIT / (LIMIT + SEGMENT / 2)),
+        EvictionPolicy::AllKeysLru,
+    );
     assert_eq!(data.write_admission(), WriteAdmission::Waiting);
     drop(queue);
     eventually("writes continue", || data.write_admission() == WriteAdmission::Allowed);
@@ -99,7 +102,7 @@ fn each_policy_keeps_the_data_and_the_disk_use_within_limits() {
         service.set("maxmemory-policy", policy).unwrap();
         check_limits(&service, policy);
     }
-    let evicted = service.server().data.evicted_keys();
+    let evicted = service.server().data.evicted_key_count();
     assert!(evicted > 5 * KEYS as u64 / 2);
     let (_, metrics) = admin::get(&service, "/metrics");
     let metric = |line: &str| line.starts_with("aryavarth_evicted_keys_total ");
@@ -135,12 +138,12 @@ fn no_more_is_evicted_than_necessary() {
             );
         }
         let server = service.server();
-        let size = counted_data_bytes(&service);
+        let size = maxmemory_usage_bytes(&service);
         assert!(size > 2_000_000);
         let limit = size - 50_000;
         service.set("maxmemory", &limit.to_string()).unwrap();
-        eventually("the data is within the limit", || counted_data_bytes(&service) <= limit);
-        let evicted = || server.data.evicted_keys();
+        eventually("the data is within the limit", || maxmemory_usage_bytes(&service) <= limit);
+        let evicted = || server.data.evicted_key_count();
         eventually("a key is evicted", || evicted() > 0);
         assert!(evicted() <= 2, "{} keys", evicted());
     }
@@ -155,18 +158,18 @@ fn copies_of_compaction_do_not_count_towards_the_limit() {
     fill(&service, "key", KEYS / 2);
     let keys: String = (0..100).map(|number| format!(" key:{number:08}")).collect();
     assert_reply(&mut service.connect(), &format!("DEL{keys}\r\n"), ":100\r\n");
-    let size = counted_data_bytes(&service);
+    let size = maxmemory_usage_bytes(&service);
     let mut peak = 0;
     std::thread::scope(|scope| {
         let compaction = scope.spawn(|| store.compact().unwrap());
         while !compaction.is_finished() {
-            peak = peak.max(counted_data_bytes(&service));
+            peak = peak.max(maxmemory_usage_bytes(&service));
             std::thread::sleep(std::time::Duration::from_millis(1));
         }
         assert!(compaction.join().unwrap().segments > 0);
     });
     assert!(peak <= size, "{peak} bytes instead of {size}");
-    assert_eq!(counted_data_bytes(&service), size);
+    assert_eq!(maxmemory_usage_bytes(&service), size);
 }
 
 #[test]
@@ -187,7 +190,7 @@ fn a_cache_survives_a_restart_without_what_was_evicted() {
     service.set("maxmemory-policy", "allkeys-lru").unwrap();
     service.set("maxmemory", "1mb").unwrap();
     fill(&service, "key", 320);
-    eventually("keys are evicted", || counted_data_bytes(&service) <= 1 << 20);
+    eventually("keys are evicted", || maxmemory_usage_bytes(&service) <= 1 << 20);
     service.set("maxmemory", "0").unwrap();
     let before = keys(&service);
     assert!((64..160).contains(&before.len()), "{} keys", before.len());
@@ -203,11 +206,11 @@ fn outdated_victims_do_not_make_a_cache_refuse_writes() {
     // the remaining candidates have been rewritten.
     for _ in 0..2 {
         fill(&service, "key", 320);
-        let limit = counted_data_bytes(&service) - 1;
+        let limit = maxmemory_usage_bytes(&service) - 1;
         service.set("maxmemory", &limit.to_string()).unwrap();
         eventually("a key is evicted", || {
             assert!(!server.data.exceeds_limit(), "writes are refused");
-            counted_data_bytes(&service) <= limit
+            maxmemory_usage_bytes(&service) <= limit
         });
         service.set("maxmemory", "1gb").unwrap();
     }

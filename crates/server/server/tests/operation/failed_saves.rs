@@ -8,9 +8,9 @@ use aryavarth_testkit::{Connection, TestServer, eventually};
 use redis::Commands;
 
 use super::admin::get;
-use super::redis_data_files::{DUMP, client, directory_with_fixtures, fixture};
+use super::redis_data_files::{DUMP, connect_when_loaded, directory_with_fixtures, fixture};
 use super::restored_rdb_files::{redis_config_sources, run_server_once};
-use super::saving::{file_contains, info, read_preserved_original};
+use super::saving::{file_contains, info_field, read_preserved_original};
 use super::service::Service;
 use crate::small_disk::SmallDisk;
 
@@ -41,7 +41,7 @@ fn each_kind_of_failed_save_is_reported_and_sets_the_file_aside() {
         let directory = directory_with_fixtures(&[]);
         let path = directory.path();
         let service = Service::start_with_redis_options(path, &[]);
-        let mut client = client(&service);
+        let mut client = connect_when_loaded(&service);
         redis::pipe().set("old", 1).cmd("SAVE").set("new", 1).exec(&mut client).unwrap();
         assert!(get(&service, "/metrics").1.contains("\naryavarth_save_failed 0\n"));
         block_saves(path);
@@ -49,9 +49,9 @@ fn each_kind_of_failed_save_is_reported_and_sets_the_file_aside() {
             let reply = redis::Cmd::new().arg(Vec::from_iter(line.split('|'))).exec(&mut client);
             assert_eq!(reply.is_err(), *line == "SAVE", "{line}");
         }
-        eventually("the save fails", || info(&mut client, "rdb_last_bgsave_status") == "err");
+        eventually("the save fails", || info_field(&mut client, "rdb_last_bgsave_status") == "err");
         assert_set_aside(path);
-        assert!(info(&mut client, "aryavarth_save_problem").contains("dump.rdb.outdated"));
+        assert!(info_field(&mut client, "aryavarth_save_problem").contains("dump.rdb.outdated"));
         let metrics = get(&service, "/metrics").1;
         assert!(metrics.contains("\naryavarth_save_failed 1\n"), "{lines:?}");
         assert!(metrics.contains("\nredis_rdb_last_bgsave_status 0\n"), "{lines:?}");
@@ -89,7 +89,7 @@ fn startup_after_a_failed_shutdown_serves_the_store_and_saves_immediately() {
             fs::write(&list, known).unwrap();
         }
         let service = Service::start_with_redis_options(path, &[]);
-        assert_eq!(info(&mut client(&service), "rdb_last_bgsave_status"), "err");
+        assert_eq!(info_field(&mut connect_when_loaded(&service), "rdb_last_bgsave_status"), "err");
         service.stop().unwrap_err();
 
         allow_saves(path);
@@ -114,7 +114,7 @@ fn a_backup_that_appears_after_a_failed_save_is_loaded_only_if_the_operator_conf
         run_server_once(path, &[], &["SET a 1"]);
         let backup = fs::read(path.join("dump.rdb")).unwrap();
         let service = Service::start_with_redis_options(path, &[]);
-        let () = client(&service).set("b", 1).unwrap();
+        let () = connect_when_loaded(&service).set("b", 1).unwrap();
         block_saves(path);
         service.stop().unwrap_err();
         allow_saves(path);
@@ -134,7 +134,7 @@ fn a_seed_after_a_failed_save_replaces_the_data_only_if_the_operator_confirms() 
     run_server_once(path, &[], &["SET own 1"]);
     copy_seed();
     let service = Service::start_with_redis_options(path, &[]);
-    let () = client(&service).set("own", 2).unwrap();
+    let () = connect_when_loaded(&service).set("own", 2).unwrap();
     block_saves(path);
     assert!(service.stop().unwrap_err().to_string().contains("then send SAVE"));
     allow_saves(path);
@@ -160,14 +160,17 @@ fn a_failed_save_leaves_a_file_that_is_current_or_the_only_copy() {
     let directory = directory_with_fixtures(DUMP);
     let path = directory.path();
     let service = Service::start_with_redis_options(path, keeps_nothing);
-    fs::create_dir(path.join(format!("dump.rdb.{}.tmp", info(&mut client(&service), "run_id"))))
-        .unwrap();
-    redis::pipe().set("new", 1).cmd("SAVE").exec(&mut client(&service)).unwrap_err();
+    fs::create_dir(path.join(format!(
+        "dump.rdb.{}.tmp",
+        info_field(&mut connect_when_loaded(&service), "run_id")
+    )))
+    .unwrap();
+    redis::pipe().set("new", 1).cmd("SAVE").exec(&mut connect_when_loaded(&service)).unwrap_err();
     service.stop().unwrap();
 
     block_saves(path);
     let service = Service::start_with_redis_options(path, &[&["save", ""]]);
-    redis::cmd("SAVE").exec(&mut client(&service)).unwrap_err();
+    redis::cmd("SAVE").exec(&mut connect_when_loaded(&service)).unwrap_err();
     service.stop().unwrap();
     assert_eq!(fs::read(path.join("dump.rdb")).unwrap(), fs::read(fixture("dump.rdb")).unwrap());
 }
@@ -178,7 +181,7 @@ fn a_server_that_is_told_to_write_after_a_failed_save_does_so_and_keeps_the_writ
     let path = directory.path();
     let option = ["stop-writes-on-bgsave-error", "no"];
     let service = Service::start_with_redis_options(path, &[&option]);
-    let mut client = client(&service);
+    let mut client = connect_when_loaded(&service);
     block_saves(path);
     redis::cmd("SAVE").exec(&mut client).unwrap_err();
     redis::pipe().cmd("CONFIG").arg("SET").arg(&option).set("later", 1).exec(&mut client).unwrap();
@@ -192,7 +195,10 @@ fn a_forced_shutdown_reports_its_failed_save() {
     let directory = directory_with_fixtures(&[]);
     let service = Service::start_in(directory.path()).unwrap();
     block_saves(directory.path());
-    redis::cmd("SHUTDOWN").arg(&["SAVE", "FORCE"]).exec(&mut client(&service)).unwrap_err();
+    redis::cmd("SHUTDOWN")
+        .arg(&["SAVE", "FORCE"])
+        .exec(&mut connect_when_loaded(&service))
+        .unwrap_err();
     service.stop().unwrap_err();
 }
 
@@ -223,12 +229,12 @@ fn the_file_has_all_acknowledged_writes_when_shutdown_returns() {
 #[test]
 fn a_replica_saves_the_data_that_has_replaced_its_own() {
     let primary = Service::start(&[]);
-    let () = client(&primary).set("of-the-primary", 1).unwrap();
+    let () = connect_when_loaded(&primary).set("of-the-primary", 1).unwrap();
     let directory = directory_with_fixtures(&[]);
     let replica = Service::start_with_redis_options(directory.path(), &[]);
     let mut pipeline = redis::pipe();
     pipeline.set("own", 1).cmd("SAVE").cmd("REPLICAOF").arg("127.0.0.1").arg(primary.port);
-    pipeline.exec(&mut client(&replica)).unwrap();
+    pipeline.exec(&mut connect_when_loaded(&replica)).unwrap();
     eventually("a save", || file_contains(&directory.path().join("dump.rdb"), "of-the-primary"));
 }
 
@@ -273,9 +279,9 @@ fn no_copy_looks_current_after_another_program_has_filled_the_volume() {
     let path = directory.path();
     let disk = SmallDisk::mount(path, 64);
     let service = Service::start_with_redis_options(path, &[&["appendonly", "yes"]]);
-    let mut connection = client(&service);
+    let mut connection = connect_when_loaded(&service);
     redis::pipe().cmd("SAVE").cmd("BGREWRITEAOF").exec(&mut connection).unwrap();
-    eventually("the rewrite", || info(&mut connection, "aof_rewrite_in_progress") == "0");
+    eventually("the rewrite", || info_field(&mut connection, "aof_rewrite_in_progress") == "0");
     // Write a large value, because a tiny RDB file could fit into the few blocks that are freed
     // during shutdown.
     let () = connection.set("new", "x".repeat(2 << 20)).unwrap();
@@ -283,7 +289,7 @@ fn no_copy_looks_current_after_another_program_has_filled_the_volume() {
     service.stop().unwrap_err();
     assert_set_aside(path);
     assert!(file_contains(&path.join("appendonlydir/appendonly.aof.manifest"), "OUTDATED"));
-    disk.free();
+    disk.remove_ballast();
     assert_eq!(run_server_once(path, &[&["appendonly", "yes"]], &[]), "new");
 }
 

@@ -26,7 +26,7 @@ fn call(service: &Service, words: &[&str]) -> String {
     let mut stream = service.connect();
     let mut line = String::new();
     let command = words[1..].iter().fold(cmd(words[0]), |command, word| command.arg(word));
-    stream.write_all(&command.packed()).unwrap();
+    stream.write_all(&command.to_resp_bytes()).unwrap();
     BufReader::new(stream).read_line(&mut line).unwrap();
     line.trim_end().to_owned()
 }

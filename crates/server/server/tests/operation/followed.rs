@@ -8,7 +8,7 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use aryavarth_testkit::{eventually, eventually_some, free_port};
+use aryavarth_testkit::{eventually, free_port, wait_for_value};
 use redis::{Connection, FromRedisValue};
 
 use super::service::{Service, TIMEOUT, is_closed};
@@ -333,7 +333,7 @@ fn a_replica_that_may_lack_a_module_is_refused() {
 /// Sends `PSYNC` as soon as the port accepts connections, and returns the reply.
 fn first_answer(port: u16) -> String {
     let stream =
-        eventually_some("the server listens", || TcpStream::connect(("127.0.0.1", port)).ok());
+        wait_for_value("the server listens", || TcpStream::connect(("127.0.0.1", port)).ok());
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut replica = Replica { input: BufReader::new(stream), id: String::new(), offset: 0 };
     replica.send("PSYNC ? -1");

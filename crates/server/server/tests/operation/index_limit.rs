@@ -45,7 +45,9 @@ fn ask(client: &mut Connection, line: &str) -> Reply {
 fn set_room(server: &InProcessServer, client: &mut Connection, entries: u64) {
     let bytes = entries * BYTES_PER_INDEX_ENTRY;
     client.call(&[b"CONFIG", b"SET", b"index-memory", bytes.to_string().as_bytes()]);
-    eventually("the limit applies", || server.server().data.index_memory().1 == bytes);
+    eventually("the limit applies", || {
+        server.server().data.index_memory_usage_and_limit().1 == bytes
+    });
 }
 
 /// Overfills the index by writing `count` lists under a raised limit and then restoring the limit.
@@ -70,9 +72,9 @@ fn a_cache_of_short_elements_evicts_long_before_maxmemory() {
                 if command == "MSET" { 3 * ELEMENTS } else { ELEMENTS },
             );
             assert!(!reply.has_error(), "{command}: {reply:?}");
-            eventually("the index is within its limit", || data.indexed_records() <= ROOM);
+            eventually("the index is within its limit", || data.index_entry_count() <= ROOM);
         }
-        assert!(data.indexed_records() > ROOM / 3, "{command}: too much was evicted");
+        assert!(data.index_entry_count() > ROOM / 3, "{command}: too much was evicted");
         let newest = if command == "MSET" { "EXISTS 7:0" } else { "EXISTS 7" };
         assert_eq!(ask(&mut client, newest), Reply::Integer(1), "{command}");
     }

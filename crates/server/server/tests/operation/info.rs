@@ -8,7 +8,7 @@ use std::sync::mpsc::{self, TryRecvError};
 
 use aryavarth_testkit::{Connection, Reply, TestServer, encode_request, eventually};
 
-use super::roles::{catch_up, start_primary, start_replica_of};
+use super::roles::{start_primary, start_replica_of, wait_for_catch_up};
 use crate::embedded::InProcessServer;
 
 const MIB: usize = 1 << 20;
@@ -236,7 +236,7 @@ fn replicate(observer: &mut Observer, server: &InProcessServer) {
     let replica = start_replica_of(server);
     let mut client = server.client();
     set(&mut client, "replicated", 2 * MIB);
-    catch_up(&replica, server);
+    wait_for_catch_up(&replica, server);
     observer.await_change(server, "instantaneous_output_repl_kbps mem_clients_slaves");
     observer.await_change(&replica, "instantaneous_input_repl_kbps");
     run(&mut client, "CLIENT KILL TYPE replica");
@@ -359,7 +359,7 @@ fn related_fields_agree() {
     let mut client = server.client();
     set(&mut client, "key", 100_000);
     client.call(&[b"EVAL", b"return 1", b"0"]);
-    catch_up(&replica, &server);
+    wait_for_catch_up(&replica, &server);
     for limit in ["0", "1gb"] {
         run(&mut client, &format!("CONFIG SET maxmemory {limit}"));
         eventually("the data is counted", || client.info_field("aryavarth_counting_data") == "0");

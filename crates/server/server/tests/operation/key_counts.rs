@@ -10,7 +10,7 @@ use std::sync::Arc;
 use aryavarth::disk::sim::SimDisk;
 use aryavarth::{KvStore, Options};
 use aryavarth_node::StartupMode;
-use aryavarth_server::start_node_on;
+use aryavarth_server::start_node_with_disk;
 use aryavarth_testkit::{Connection, Reply, TestServer, eventually, free_port};
 use aryavarth_topology::{Database, ReplicationFactor, ShardCount, Sharding};
 
@@ -25,17 +25,17 @@ type Count = fn(&mut Connection) -> u64;
 
 fn start(setup: TestServer, start: StartupMode) -> (InProcessServer, SimDisk) {
     let disk = SimDisk::new();
-    let options = Options::default().disk(Arc::new(disk.clone())).colliding_hashes();
+    let options = Options::default().disk(Arc::new(disk.clone())).with_colliding_hashes();
     KvStore::open_with(setup.store_path(), options).unwrap().close().unwrap();
     std::fs::create_dir_all(setup.store_path()).unwrap();
     let server =
         InProcessServer::start_with_launcher(setup.set("memory-budget", 1), |config, sources| {
-            start_node_on(Arc::new(disk.clone()), config, sources, start)
+            start_node_with_disk(Arc::new(disk.clone()), config, sources, start)
         });
     eventually("the server accepts writes", || {
         !server.client().query(&["SET", "{a}", "value"]).unwrap().has_error()
     });
-    eventually("the log exceeds the memory", || server.server().data.exceeds_memory());
+    eventually("the log exceeds the memory", || server.server().data.is_larger_than_memory());
     (server, disk)
 }
 
@@ -58,7 +58,7 @@ fn check((server, disk): (InProcessServer, SimDisk), counts: &[(&str, Count)]) {
         for written in 1..=KEYS {
             disk.evict_pages();
             client.call(&[b"SET", format!("{{a}}{written}").as_bytes(), &[b'x'; 10_000]]);
-            blind_writes += u64::from(keyspace.len_needs_disk());
+            blind_writes += u64::from(keyspace.len_requires_disk_read());
             let counted = count(&mut client);
             if counted != written {
                 wrong.push(format!("{name} counts {counted} of {written} keys"));

@@ -339,7 +339,7 @@ fn cpu_ticks(path: &std::path::Path) -> u64 {
 /// Returns the `/proc` directory of the server's worker thread.
 #[cfg(target_os = "linux")]
 fn worker_of(server: &TestServer) -> std::path::PathBuf {
-    aryavarth_testkit::eventually_some("the worker has its name", || {
+    aryavarth_testkit::wait_for_value("the worker has its name", || {
         let threads = std::fs::read_dir(format!("/proc/{}/task", server.process_id())).ok()?;
         let name = |thread: &std::path::Path| std::fs::read_to_string(thread.join("comm"));
         let mut threads = threads.flatten().map(|it| it.path());

@@ -6,7 +6,7 @@ use std::time::Duration;
 use aryavarth_testkit::eventually;
 use redis::{Connection, FromRedisValue};
 
-use super::eviction::counted_data_bytes;
+use super::eviction::maxmemory_usage_bytes;
 use super::service::{Service, TIMEOUT};
 
 fn client(service: &Service) -> Connection {
@@ -77,16 +77,18 @@ fn the_count_is_the_sum_of_all_keys_after_each_change_and_after_a_new_count() {
     );
     for change in changes.split(',') {
         run::<redis::Value>(&mut client, change);
-        eventually(&format!("{change:.30}"), || counted_data_bytes(&service) == usage(&mut client));
-        let size = counted_data_bytes(&service);
+        eventually(&format!("{change:.30}"), || {
+            maxmemory_usage_bytes(&service) == usage(&mut client)
+        });
+        let size = maxmemory_usage_bytes(&service);
         service.set("maxmemory", "0").unwrap();
         service.set("maxmemory", "1gb").unwrap();
-        assert_eq!(counted_data_bytes(&service), size, "counted again after {change:.30}");
+        assert_eq!(maxmemory_usage_bytes(&service), size, "counted again after {change:.30}");
         assert!(
             run::<String>(&mut client, "INFO memory").contains(&format!("used_memory:{size}\r"))
         );
     }
-    assert_eq!(counted_data_bytes(&service), 0);
+    assert_eq!(maxmemory_usage_bytes(&service), 0);
 }
 
 #[test]
@@ -104,7 +106,7 @@ fn a_count_beside_writers_and_compaction_is_exact() {
         scope.spawn(|| service.server().data.store_for_tests().compact().unwrap());
         service.set("maxmemory", "1gb").unwrap();
     });
-    assert_eq!(counted_data_bytes(&service), usage(&mut client));
+    assert_eq!(maxmemory_usage_bytes(&service), usage(&mut client));
 }
 
 #[test]
@@ -114,7 +116,7 @@ fn lists_count_no_more_than_in_redis() {
     let (service, mut client) = start("300kb", "allkeys-lru");
     let items: Vec<String> = (0..1200).map(|number| format!("item:{number:05}")).collect();
     each(&mut client, 0..20, &format!("RPUSH list# {}", items.join(" ")));
-    assert_eq!(counted_data_bytes(&service), 20 * (16 + 1200 * 12) + 110);
+    assert_eq!(maxmemory_usage_bytes(&service), 20 * (16 + 1200 * 12) + 110);
     assert_eq!(count(&mut client, "list"), 20);
 }
 
@@ -168,10 +170,10 @@ fn each_policy_keeps_what_its_name_promises() {
             }
             each(&mut client, round * 400..(round + 1) * 400, &format!("SET k# {value} EX 1000"));
         }
-        eventually(policy, || counted_data_bytes(&service) <= 1 << 20);
+        eventually(policy, || maxmemory_usage_bytes(&service) <= 1 << 20);
         assert_eq!(count(&mut keeper, "keep"), 601, "{policy}");
         assert!(
-            counted_data_bytes(&service) > (1 << 20) - 600,
+            maxmemory_usage_bytes(&service) > (1 << 20) - 600,
             "{policy}: a key too many was evicted"
         );
     }
@@ -190,7 +192,7 @@ fn after_a_restart_a_collection_is_as_young_as_its_last_write() {
     let service = Service::start_in(directory.path()).unwrap();
     service.set("maxmemory-policy", "allkeys-lru").unwrap();
     service.set("maxmemory", "150kb").unwrap();
-    eventually("keys are evicted", || counted_data_bytes(&service) <= 150 << 10);
+    eventually("keys are evicted", || maxmemory_usage_bytes(&service) <= 150 << 10);
     let mut after = client(&service);
     assert_eq!(run::<u32>(&mut after, "EXISTS large k399 k300"), 3);
     assert_eq!(run::<u32>(&mut after, "EXISTS k0 k100"), 0);
@@ -211,6 +213,6 @@ fn a_replica_ignores_its_limit_until_it_is_promoted() {
     };
     eventually("all lists are whole", || whole(&mut reader) == 20);
     run::<()>(&mut reader, "REPLICAOF NO ONE");
-    eventually("keys are evicted", || counted_data_bytes(&replica) <= 100 << 10);
+    eventually("keys are evicted", || maxmemory_usage_bytes(&replica) <= 100 << 10);
     assert_eq!((whole(&mut reader), count(&mut reader, "list")), (10, 10));
 }

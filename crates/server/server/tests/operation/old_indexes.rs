@@ -11,7 +11,7 @@ use aryavarth_types::rdb::{RdbItem, RdbReader};
 use redis::{Connection, Value};
 use tempfile::TempDir;
 
-use super::redis_data_files::{APPEND_ONLY, client};
+use super::redis_data_files::{APPEND_ONLY, connect_when_loaded};
 use super::replica::run;
 use super::service::Service;
 
@@ -40,7 +40,7 @@ fn definition(client: &mut Connection, name: &str) -> Vec<(String, Value)> {
 /// `commands`.
 fn assert_same_indexes(loaded: &mut Connection, commands: &Path, aliases: &[&str]) {
     let model = Service::start(&[]);
-    let mut model = client(&model);
+    let mut model = connect_when_loaded(&model);
     for line in fs::read_to_string(commands).unwrap().lines().filter(|it| *it != "BGREWRITEAOF") {
         run(&mut model, line).unwrap();
     }
@@ -53,7 +53,7 @@ fn assert_same_indexes(loaded: &mut Connection, commands: &Path, aliases: &[&str
 
 fn refusal(directory: &TempDir) -> String {
     let service = Service::start_in(directory.path()).unwrap();
-    eventually("the server stops", || service.server().data.shutdown().is_requested());
+    eventually("the server stops", || service.server().data.shutdown_signal().is_requested());
     service.stop().unwrap_err().to_string()
 }
 
@@ -62,7 +62,7 @@ fn an_rdb_file_brings_the_same_indexes_as_its_commands() {
     for release in ["7.2", "7.4"] {
         let directory = with_dump(&fs::read(fixture(release, "indexes.rdb")).unwrap());
         let service = Service::start_in(directory.path()).unwrap();
-        let mut loaded = client(&service);
+        let mut loaded = connect_when_loaded(&service);
         assert_same_indexes(&mut loaded, &fixture(release, "indexes.txt"), &["library", "shelf"]);
         assert!(run(&mut loaded, "FT.SEARCH json @tags:{a\\,b}").unwrap().contains("user:1"));
         // Use `FT._DUMP`, because `FT.INFO` does not show the `EF_RUNTIME` option.
@@ -79,7 +79,7 @@ fn append_only_files_create_change_and_drop_indexes() {
         fs::copy(fixture("7.4", name), directory.path().join(name)).unwrap();
     }
     let service = Service::start_in(directory.path()).unwrap();
-    let mut loaded = client(&service);
+    let mut loaded = connect_when_loaded(&service);
     assert_same_indexes(&mut loaded, &fixture("7.4", "appendonly.txt"), &["current"]);
     run(&mut loaded, "FT.INFO stale").unwrap_err();
     run(&mut loaded, "FT.INFO removed").unwrap_err();
@@ -94,7 +94,10 @@ fn unsupported_options_stop_the_start_unless_the_operator_accepts_the_loss() {
     }
     let service =
         Service::start_with_redis_options(directory.path(), &[&["skip-unreadable", "yes"]]);
-    assert_eq!(names(&mut client(&service)), ["kept", "phonetic", "synonyms", "temporary"]);
+    assert_eq!(
+        names(&mut connect_when_loaded(&service)),
+        ["kept", "phonetic", "synonyms", "temporary"]
+    );
 }
 
 #[test]
@@ -110,11 +113,11 @@ fn an_unknown_encoding_stops_the_start() {
 /// Index definitions must be loaded after function libraries. A Redis that once replicated from
 /// this server stores older index definitions as libraries, which must not take precedence.
 #[test]
-fn indexes_follow_the_libraries_also_in_a_file_without_keys() {
+fn indexes_load_after_libraries_even_without_keys() {
     let whole = fs::read(fixture("7.4", APPEND_ONLY[1])).unwrap();
     let bytes = [&whole[..whole.len() - 9], b"\xf5\x01x\xff", &[0; 8]].concat();
     let mut reader = RdbReader::open_aof_base(&bytes[..], 1 << 20).unwrap();
-    let items: Vec<RdbItem> = std::iter::from_fn(|| reader.read().unwrap()).collect();
+    let items: Vec<RdbItem> = std::iter::from_fn(|| reader.read_item().unwrap()).collect();
     assert!(
         matches!(items[..], [RdbItem::Library(_), RdbItem::Index(_), RdbItem::Index(_)]),
         "{items:?}"

@@ -38,7 +38,7 @@ pub const APPEND_ONLY: &[&str] = &[
 ];
 
 /// Waits until the server has loaded its data, and returns a client connection.
-pub fn client(service: &Service) -> Connection {
+pub fn connect_when_loaded(service: &Service) -> Connection {
     eventually("the data is loaded", || !service.server().loading.is_active());
     let url = format!("redis://127.0.0.1:{}/", service.port);
     redis::Client::open(url).unwrap().get_connection().unwrap()
@@ -75,7 +75,7 @@ fn contents(client: &mut Connection) -> Vec<String> {
 fn an_rdb_file_is_loaded_once_and_stays_as_it_is() {
     let directory = directory_with_fixtures(DUMP);
     let service = Service::start_with_redis_options(directory.path(), &[&["save", ""]]);
-    let mut connection = client(&service);
+    let mut connection = connect_when_loaded(&service);
     let loaded = contents(&mut connection);
     assert!(loaded.contains(&"DBSIZE: int(11)".to_owned()), "{loaded:?}");
     assert!(loaded.contains(&"PEXPIRETIME expiring: int(4102444800000)".to_owned()), "{loaded:?}");
@@ -83,7 +83,10 @@ fn an_rdb_file_is_loaded_once_and_stays_as_it_is() {
     let () = connection.del("string").unwrap();
     drop(service);
     let service = Service::start_in(directory.path()).unwrap();
-    assert!(!client(&service).exists::<_, bool>("string").unwrap(), "loaded a second time");
+    assert!(
+        !connect_when_loaded(&service).exists::<_, bool>("string").unwrap(),
+        "loaded a second time"
+    );
     let now = fs::read(directory.path().join("dump.rdb"));
     let before = fs::read(fixture("dump.rdb"));
     assert_eq!(now.unwrap(), before.unwrap());
@@ -98,7 +101,7 @@ fn diverged_histories_stop_the_start() {
     let file = directory.path().join("dump.rdb");
     let start = || Service::start_with_redis_options(path, &[&["save", ""]]);
     let service = start();
-    let () = client(&service).set("here", 1).unwrap();
+    let () = connect_when_loaded(&service).set("here", 1).unwrap();
     drop(service);
     // Copying the volume changes only the modification times, which must not count as divergence.
     let hour = Duration::from_secs(3600);
@@ -111,7 +114,11 @@ fn diverged_histories_stop_the_start() {
     let error = Service::start_in(path).err().unwrap().to_string();
     assert!(error.contains("diverged") && error.contains("dump.rdb"), "{error}");
     let read = |service: Service| -> (bool, bool) {
-        redis::pipe().exists("here").exists("there").query(&mut client(&service)).unwrap()
+        redis::pipe()
+            .exists("here")
+            .exists("there")
+            .query(&mut connect_when_loaded(&service))
+            .unwrap()
     };
     fs::rename(&file, path.join("aside.rdb")).unwrap();
     fs::remove_file(path.join("segments/known-files")).unwrap();
@@ -131,7 +138,7 @@ fn folders_of_other_programs_are_no_store() {
     // This file name could also belong to the log of a store in an early format.
     fs::write(directory.path().join("logs/1.log"), "").unwrap();
     let service = Service::start_in(directory.path()).unwrap();
-    assert_eq!(client(&service).get::<_, String>("string").unwrap(), "value");
+    assert_eq!(connect_when_loaded(&service).get::<_, String>("string").unwrap(), "value");
     drop(service);
     assert_eq!(fs::read(directory.path().join("logs/access.log")).unwrap(), b"GET /\n");
 }
@@ -149,7 +156,7 @@ fn files_of_other_programs_survive_a_load_that_begins_again() {
     }
     fs::remove_file(&notes).unwrap();
     let service = Service::start_in(directory.path()).unwrap();
-    assert_eq!(client(&service).get::<_, String>("string").unwrap(), "value");
+    assert_eq!(connect_when_loaded(&service).get::<_, String>("string").unwrap(), "value");
 }
 
 #[test]
@@ -162,7 +169,7 @@ fn the_rdb_file_is_loaded_if_the_append_only_file_is_off() {
         log.write_all(b"*3\r\n$3\r\nSET\r\n$4\r\nlast\r\n$1\r\n1\r\n").unwrap();
         let options = [&["appendonly", value][..]];
         let service = Service::start_with_redis_options(directory.path(), &options);
-        let exists = client(&service).exists::<_, bool>("last").unwrap();
+        let exists = connect_when_loaded(&service).exists::<_, bool>("last").unwrap();
         assert_eq!(exists, has_last_write, "appendonly {value}");
     }
 }
@@ -180,7 +187,7 @@ fn no_key_expires_while_an_append_only_file_is_replayed() {
     log.cmd("HPERSIST").arg(&["h", "FIELDS", "1", "f"]);
     fs::write(directory.path().join("appendonly.aof"), log.get_packed_pipeline()).unwrap();
     let service = Service::start_in(directory.path()).unwrap();
-    let mut client = client(&service);
+    let mut client = connect_when_loaded(&service);
     let values: Vec<Option<String>> = client.mget(&["s", "n", "new"]).unwrap();
     assert_eq!(values, [Some("ann".to_owned()), None, Some("1".to_owned())]);
     assert_eq!(client.hget::<_, _, u8>("h", "f").unwrap(), 1);
@@ -202,7 +209,7 @@ fn a_rewritten_file_keeps_the_pending_ids_of_deleted_entries() {
     }
     fs::write(directory.path().join("appendonly.aof"), log).unwrap();
     let service = Service::start_in(directory.path()).unwrap();
-    let pending = redis::cmd("XPENDING").arg(&["s", "g"]).query(&mut client(&service));
+    let pending = redis::cmd("XPENDING").arg(&["s", "g"]).query(&mut connect_when_loaded(&service));
     let (count, first, _, _): (u8, String, String, redis::Value) = pending.unwrap();
     assert_eq!((count, &first[..]), (1, "1-0"));
 }
@@ -213,7 +220,7 @@ fn a_file_runs_only_commands_that_change_data() {
     let log = redis::cmd("ACL").arg(&["SETUSER", "intruder", "on"]).get_packed_command();
     fs::write(directory.path().join("appendonly.aof"), log).unwrap();
     let service = Service::start_in(directory.path()).unwrap();
-    eventually("the load fails", || service.server().data.shutdown().is_requested());
+    eventually("the load fails", || service.server().data.shutdown_signal().is_requested());
     let error = service.stop().unwrap_err().to_string();
     assert!(error.contains("'acl|setuser' changes no data"), "{error}");
 }
@@ -222,7 +229,7 @@ fn a_file_runs_only_commands_that_change_data() {
 fn an_append_only_file_has_the_same_data_as_the_rdb_file() {
     let read = |names| {
         let directory = directory_with_fixtures(names);
-        contents(&mut client(&Service::start_in(directory.path()).unwrap()))
+        contents(&mut connect_when_loaded(&Service::start_in(directory.path()).unwrap()))
     };
     assert_eq!(read(APPEND_ONLY), read(DUMP));
 }
@@ -234,7 +241,7 @@ fn a_truncated_last_command_is_ignored() {
     let bytes = fs::read(&path).unwrap();
     fs::write(&path, &bytes[..bytes.len() - 3]).unwrap();
     let service = Service::start_in(directory.path()).unwrap();
-    let mut connection = client(&service);
+    let mut connection = connect_when_loaded(&service);
     assert_eq!(connection.get::<_, u8>("one").unwrap(), 2);
     assert!(!connection.exists::<_, bool>("bits").unwrap());
 }
@@ -249,7 +256,7 @@ fn a_corrupt_file_stops_the_server_and_serves_nothing() {
     for wrong in [&whole[..whole.len() / 2], &corrupt] {
         fs::write(&path, wrong).unwrap();
         let service = Service::start_in(directory.path()).unwrap();
-        eventually("the server stops", || service.server().data.shutdown().is_requested());
+        eventually("the server stops", || service.server().data.shutdown_signal().is_requested());
         let error = service.stop().unwrap_err().to_string();
         assert!(error.contains("dump.rdb") && error.contains("at offset"), "{error}");
         assert!(error.contains("move it to another directory"), "{error}");
@@ -259,7 +266,7 @@ fn a_corrupt_file_stops_the_server_and_serves_nothing() {
     }
     fs::write(&path, whole).unwrap();
     let service = Service::start_in(directory.path()).unwrap();
-    assert_eq!(client(&service).get::<_, String>("string").unwrap(), "value");
+    assert_eq!(connect_when_loaded(&service).get::<_, String>("string").unwrap(), "value");
 }
 
 #[test]
@@ -267,7 +274,7 @@ fn what_cannot_be_read_is_skipped_if_the_operator_says_so() {
     let start = |directory: &tempfile::TempDir| {
         let options = [&["skip-unreadable", "yes"][..]];
         let service = Service::start_with_redis_options(directory.path(), &options);
-        let mut connection = client(&service);
+        let mut connection = connect_when_loaded(&service);
         let found = ["string", "k1", "k2"].map(|key| connection.exists::<_, bool>(key).unwrap());
         (found, service)
     };
@@ -280,7 +287,7 @@ fn what_cannot_be_read_is_skipped_if_the_operator_says_so() {
         write!(file, "*3\r\n$3\r\nSET\r\n{length}\r\n{key}\r\n$1\r\n1\r\n").unwrap();
     }
     let service = Service::start_in(log.path()).unwrap();
-    eventually("the server stops", || service.server().data.shutdown().is_requested());
+    eventually("the server stops", || service.server().data.shutdown_signal().is_requested());
     let error = service.stop().unwrap_err().to_string();
     assert!(error.contains("the key has 70000 bytes"), "{error}");
     // Even with `skip-unreadable`, the remainder of a corrupt file is never skipped, because the
@@ -288,7 +295,7 @@ fn what_cannot_be_read_is_skipped_if_the_operator_says_so() {
     let refusal = |directory: &tempfile::TempDir| {
         let options = [&["skip-unreadable", "yes"][..]];
         let service = Service::start_with_redis_options(directory.path(), &options);
-        eventually("the server stops", || service.server().data.shutdown().is_requested());
+        eventually("the server stops", || service.server().data.shutdown_signal().is_requested());
         service.stop().unwrap_err().to_string()
     };
     assert!(refusal(&log).contains("truncate it at that offset"));
@@ -305,12 +312,12 @@ fn what_cannot_be_read_is_skipped_if_the_operator_says_so() {
 fn an_interrupted_load_begins_again() {
     let directory = directory_with_fixtures(DUMP);
     let service = Service::start_with_redis_options(directory.path(), &[&["save", ""]]);
-    let () = client(&service).set("half", "loaded").unwrap();
+    let () = connect_when_loaded(&service).set("half", "loaded").unwrap();
     drop(service);
     // Recreate the marker file that a crash during the load would leave behind.
     fs::write(directory.path().join("loading-redis-data"), "").unwrap();
     let service = Service::start_in(directory.path()).unwrap();
-    let mut connection = client(&service);
+    let mut connection = connect_when_loaded(&service);
     assert!(!connection.exists::<_, bool>("half").unwrap());
     assert_eq!(connection.get::<_, String>("string").unwrap(), "value");
     assert!(!directory.path().join("loading-redis-data").exists());
@@ -320,14 +327,14 @@ fn an_interrupted_load_begins_again() {
 fn save_writes_a_file_with_everything() {
     let first = directory_with_fixtures(DUMP);
     let service = Service::start_in(first.path()).unwrap();
-    let mut connection = client(&service);
+    let mut connection = connect_when_loaded(&service);
     let () = connection.rpush("long", (0..5000).collect::<Vec<u32>>()).unwrap();
     let before = contents(&mut connection);
     let () = redis::cmd("SAVE").query(&mut connection).unwrap();
     let second = directory_with_fixtures(&[]);
     fs::copy(first.path().join("dump.rdb"), second.path().join("dump.rdb")).unwrap();
     let service = Service::start_in(second.path()).unwrap();
-    let mut connection = client(&service);
+    let mut connection = connect_when_loaded(&service);
     assert_eq!(contents(&mut connection), before);
     assert_eq!(connection.lindex::<_, u32>("long", -1).unwrap(), 4999);
 }
@@ -356,7 +363,7 @@ pub fn receive_snapshot(client: &mut BufReader<TcpStream>, request: &str) -> Vec
 fn a_client_receives_a_snapshot() {
     let first = directory_with_fixtures(DUMP);
     let service = Service::start_in(first.path()).unwrap();
-    let mut connection = client(&service);
+    let mut connection = connect_when_loaded(&service);
     // Use a value larger than the connection's buffers.
     let long = "x".repeat(8 << 20);
     let () = connection.set("long", &long).unwrap();
@@ -369,7 +376,7 @@ fn a_client_receives_a_snapshot() {
     let second = directory_with_fixtures(&[]);
     fs::write(second.path().join("dump.rdb"), snapshot).unwrap();
     let copy = Service::start_in(second.path()).unwrap();
-    let mut connection = client(&copy);
+    let mut connection = connect_when_loaded(&copy);
     assert_eq!(contents(&mut connection), before);
     assert!(connection.get::<_, String>("long").unwrap() == long);
 
@@ -387,7 +394,7 @@ fn a_client_receives_a_snapshot() {
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_snapshot_is_point_in_time_consistent() {
     let service = Service::start(&[]);
-    let mut connection = client(&service);
+    let mut connection = connect_when_loaded(&service);
     let run = |connection: &mut Connection, line: &str| {
         let words: Vec<&str> = line.split(' ').collect();
         redis::cmd(words[0]).arg(&words[1..]).query::<redis::Value>(connection).unwrap()
@@ -424,7 +431,7 @@ fn a_snapshot_is_point_in_time_consistent() {
     let file = snapshot.strip_suffix(mark.as_bytes()).unwrap();
     fs::write(second.path().join("dump.rdb"), file).unwrap();
     let copy = Service::start_in(second.path()).unwrap();
-    let mut connection = client(&copy);
+    let mut connection = connect_when_loaded(&copy);
     run(&mut connection, "SELECT 1");
     assert_eq!(reads.map(|line| run(&mut connection, line)), before);
 }
@@ -433,7 +440,7 @@ fn a_snapshot_is_point_in_time_consistent() {
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_client_that_leaves_ends_its_snapshot() {
     let service = Service::start(&[]);
-    let () = client(&service).set("long", "x".repeat(8 << 20)).unwrap();
+    let () = connect_when_loaded(&service).set("long", "x".repeat(8 << 20)).unwrap();
     // Start and abandon more snapshot transfers than may run concurrently.
     for _ in 0..10 {
         let mut receiver = BufReader::new(service.connect());
@@ -449,12 +456,12 @@ fn shutdown_writes_an_rdb_file_only_if_asked() {
     for (options, is_written) in [(&["SAVE"][..], true), (&["NOSAVE"], false), (&[], false)] {
         let directory = directory_with_fixtures(&[]);
         let service = Service::start_in(directory.path()).unwrap();
-        let mut connection = client(&service);
+        let mut connection = connect_when_loaded(&service);
         let () = connection.set("key", "value").unwrap();
         // `SHUTDOWN` yields an error here because the server closes the connection without
         // replying.
         redis::cmd("SHUTDOWN").arg(options).exec(&mut connection).unwrap_err();
-        assert!(service.server().data.shutdown().is_requested());
+        assert!(service.server().data.shutdown_signal().is_requested());
         drop(service);
         assert_eq!(directory.path().join("dump.rdb").exists(), is_written, "{options:?}");
     }

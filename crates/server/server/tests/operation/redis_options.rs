@@ -66,7 +66,7 @@ fn a_truncated_append_only_file_can_stop_the_start() {
     fs::write(directory.path().join("appendonly.aof"), "*3\r\n$3\r\nSET\r\n$1\r\na").unwrap();
     let options = [&["appendonly", "yes"][..], &["aof-load-truncated", "no"]];
     let service = Service::start_with_redis_options(directory.path(), &options);
-    eventually("the server stops", || service.server().data.shutdown().is_requested());
+    eventually("the server stops", || service.server().data.shutdown_signal().is_requested());
     assert!(service.stop().unwrap_err().to_string().contains("truncate it at that offset"));
 }
 

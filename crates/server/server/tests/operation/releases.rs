@@ -69,7 +69,7 @@ fn a_value_of_an_unknown_type_stops_the_start_or_costs_only_its_key() {
     let directory = tempfile::tempdir().unwrap();
     fs::copy(fixture("arrays.rdb"), directory.path().join("dump.rdb")).unwrap();
     let service = Service::start_in(directory.path()).unwrap();
-    eventually("the server stops", || service.server().data.shutdown().is_requested());
+    eventually("the server stops", || service.server().data.shutdown_signal().is_requested());
     let error = service.stop().unwrap_err().to_string();
     assert!(error.contains("has the type") && error.contains("SKIP_UNREADABLE"), "{error}");
     assert!(error.contains("cannot be kept: 3"), "{error}");

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use aryavarth_testkit::{eventually, eventually_some};
+use aryavarth_testkit::{eventually, wait_for_value};
 use redis::{Connection, Pipeline, RedisResult};
 
 use super::service::{Service, TIMEOUT};
@@ -60,7 +60,7 @@ fn client(service: &Service) -> Connection {
     let url = format!("redis://reader:secret@127.0.0.1:{}/", service.port);
     let server = redis::Client::open(url).unwrap();
     // Retry, because `timeout 1` may close the connection of a slow client during login.
-    let client = eventually_some("a client logs in", || server.get_connection().ok());
+    let client = wait_for_value("a client logs in", || server.get_connection().ok());
     client.set_read_timeout(Some(TIMEOUT)).unwrap();
     client
 }
@@ -71,7 +71,7 @@ fn reconnecting<T>(
     connection: &mut Connection,
     request: impl Fn(&mut Connection) -> RedisResult<T>,
 ) -> RedisResult<T> {
-    eventually_some("the server replies", || match request(connection) {
+    wait_for_value("the server replies", || match request(connection) {
         Err(error) if error.is_connection_dropped() => {
             *connection = client(service);
             None

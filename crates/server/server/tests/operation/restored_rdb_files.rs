@@ -15,7 +15,7 @@ use aryavarth_testkit::{TestServer, eventually};
 use redis::Commands;
 
 use super::redis_data_files::{
-    APPEND_ONLY, DUMP, client, directory_with_fixtures, fixture, receive_snapshot,
+    APPEND_ONLY, DUMP, connect_when_loaded, directory_with_fixtures, fixture, receive_snapshot,
     send_inline_command,
 };
 use super::service::Service;
@@ -28,7 +28,7 @@ const NOSAVE: &str = "SHUTDOWN NOSAVE";
 /// sorted and separated by spaces.
 pub fn run_server_once(path: &Path, options: &[&[&str]], lines: &[&str]) -> String {
     let service = Service::start_with_redis_options(path, options);
-    let mut client = client(&service);
+    let mut client = connect_when_loaded(&service);
     let mut keys: Vec<String> = client.keys("*").unwrap();
     for line in lines {
         let done = redis::Cmd::new().arg(Vec::from_iter(line.split(' '))).exec(&mut client);
@@ -103,9 +103,9 @@ fn an_earlier_file_of_the_same_store_is_loaded_each_time() {
     let directory = directory_with_fixtures(&[]);
     let path = directory.path();
     let service = Service::start_with_redis_options(path, &[]);
-    redis::pipe().set("night", 1).cmd("SAVE").exec(&mut client(&service)).unwrap();
+    redis::pipe().set("night", 1).cmd("SAVE").exec(&mut connect_when_loaded(&service)).unwrap();
     let last_night = fs::read(path.join("dump.rdb")).unwrap();
-    redis::pipe().del("night").set("day", 1).exec(&mut client(&service)).unwrap();
+    redis::pipe().del("night").set("day", 1).exec(&mut connect_when_loaded(&service)).unwrap();
     service.stop().unwrap();
     for _ in 0..2 {
         fs::write(path.join("dump.rdb"), &last_night).unwrap();
@@ -256,7 +256,7 @@ fn a_first_save_that_ends_before_its_rename_is_no_removal() {
     let file = directory.path().join("dump.rdb");
     let service = Service::start_with_redis_options(path, NO_SAVE);
     fs::create_dir(&file).unwrap();
-    redis::pipe().set("a", 1).cmd("SAVE").exec(&mut client(&service)).unwrap_err();
+    redis::pipe().set("a", 1).cmd("SAVE").exec(&mut connect_when_loaded(&service)).unwrap_err();
     service.stop().unwrap();
     fs::remove_dir(&file).unwrap();
     assert_eq!(run_server_once(path, &[], &[]), "a");
@@ -309,14 +309,14 @@ fn a_file_that_a_client_has_received_is_a_backup_only_if_it_comes_later() {
         let path = directory.path();
         let file = directory.path().join("dump.rdb");
         let service = Service::start_with_redis_options(path, NO_SAVE);
-        let () = client(&service).set("a", 1).unwrap();
+        let () = connect_when_loaded(&service).set("a", 1).unwrap();
         let mut receiver = BufReader::new(service.connect());
         assert_eq!(send_inline_command(&mut receiver, "REPLCONF capa eof rdb-only 1"), "+OK");
         let received = receive_snapshot(&mut receiver, "SYNC");
         if !is_put_back {
             fs::write(&file, &received).unwrap();
         }
-        let () = client(&service).set("b", 1).unwrap();
+        let () = connect_when_loaded(&service).set("b", 1).unwrap();
         service.stop().unwrap();
         if is_put_back {
             fs::write(&file, &received).unwrap();
@@ -354,7 +354,7 @@ fn fetch_between_writes(path: &Path, is_old: bool) -> (TestServer, Vec<u8>) {
     if is_old {
         fs::File::open(&backup).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
         let mut known = KnownFiles::read(path).unwrap();
-        known.record_transfer(RdbOriginHeader::from_file(&backup), 5);
+        known.record_rdb_transfer(RdbOriginHeader::from_file(&backup), 5);
         known.write().unwrap();
     }
     assert_eq!(send_inline_command(&mut client, "SET b 1"), "+OK");
@@ -440,7 +440,7 @@ fn append_only_files_that_were_not_loaded_stay_as_they_are() {
 #[test]
 fn a_replica_serves_its_file_until_it_reaches_its_primary() {
     let primary = Service::start(&[]);
-    let () = client(&primary).set("primary", 1).unwrap();
+    let () = connect_when_loaded(&primary).set("primary", 1).unwrap();
     let directory = directory_with_fixtures(&[]);
     let port = primary.port.to_string();
     let path = directory.path();
@@ -451,7 +451,7 @@ fn a_replica_serves_its_file_until_it_reaches_its_primary() {
     assert_eq!(run_server_once(path, unreachable, &[]), "backup");
     fs::write(path.join("dump.rdb"), backup()).unwrap();
     let replica = Service::start_with_redis_options(path, &[&["replicaof", "127.0.0.1", &port]]);
-    eventually("it follows", || client(&replica).exists("primary").unwrap_or(false));
+    eventually("it follows", || connect_when_loaded(&replica).exists("primary").unwrap_or(false));
 }
 
 #[test]
@@ -463,7 +463,7 @@ fn the_store_returns_if_the_file_cannot_be_loaded() {
     fs::write(path.join("dump.rdb"), &backup[..backup.len() - 12]).unwrap();
     let before = files(path);
     let service = Service::start_in(path).unwrap();
-    eventually("the load fails", || service.server().data.shutdown().is_requested());
+    eventually("the load fails", || service.server().data.shutdown_signal().is_requested());
     service.stop().unwrap_err();
     assert!(files(path) == before);
 }
@@ -518,7 +518,7 @@ fn a_save_preserves_each_foreign_file_that_it_replaces() {
     let put = [backup(), b"REDIS0010".to_vec()];
     for file in &put {
         fs::write(path.join("dump.rdb"), file).unwrap();
-        redis::pipe().cmd("SAVE").cmd("SAVE").exec(&mut client(&service)).unwrap();
+        redis::pipe().cmd("SAVE").cmd("SAVE").exec(&mut connect_when_loaded(&service)).unwrap();
     }
     assert_eq!(Vec::from_iter(files(&path.join("redis-originals")).into_values()), put);
 }
@@ -617,7 +617,7 @@ fn append_only_files_that_are_renamed_after_a_crash_keep_their_store() {
     let directory = directory_with_fixtures(&[]);
     run_server_once(directory.path(), APPENDONLY_YES, &["SET a 1"]);
     let service = Service::start_with_redis_options(directory.path(), APPENDONLY_YES);
-    redis::pipe().set("b", 1).exec(&mut client(&service)).unwrap();
+    redis::pipe().set("b", 1).exec(&mut connect_when_loaded(&service)).unwrap();
     let path = crashed.path();
     copy_directory(directory.path(), path);
     fs::rename(path.join("appendonlydir"), path.join("renamed")).unwrap();

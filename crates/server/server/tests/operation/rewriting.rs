@@ -7,9 +7,9 @@ use aryavarth_settings::ConfigSources;
 use aryavarth_testkit::{TestServer, eventually};
 use redis::{Commands, Connection};
 
-use super::redis_data_files::{client, directory_with_fixtures};
+use super::redis_data_files::{connect_when_loaded, directory_with_fixtures};
 use super::restored_rdb_files::{APPENDONLY_YES, copy_directory, run_server_once};
-use super::saving::info;
+use super::saving::info_field;
 use super::service::Service;
 
 fn run(client: &mut Connection, lines: &[&str]) {
@@ -20,8 +20,8 @@ fn run(client: &mut Connection, lines: &[&str]) {
 
 fn rewrite(client: &mut Connection, line: &str) {
     run(client, &[line]);
-    eventually("the rewrite ends", || info(client, "aof_rewrite_in_progress") == "0");
-    assert_eq!(info(client, "aof_last_bgrewrite_status"), "ok");
+    eventually("the rewrite ends", || info_field(client, "aof_rewrite_in_progress") == "0");
+    assert_eq!(info_field(client, "aof_last_bgrewrite_status"), "ok");
 }
 
 /// Starts a server on a copy of the append-only files, and returns its keys.
@@ -45,14 +45,14 @@ fn a_copy_has_the_base_and_the_later_writes() {
     ] {
         let directory = directory_with_fixtures(&[]);
         let service = Service::start_with_redis_options(directory.path(), options);
-        let mut client = client(&service);
+        let mut client = connect_when_loaded(&service);
         run(&mut client, &["SET a 1", "SET b 1"]);
         rewrite(&mut client, line);
         assert_eq!(restored(directory.path()), "a b", "{line}");
         run(&mut client, &["DEL a", "PUBLISH news 1", "SELECT 1", "SET c 1", "MOVE c 0"]);
-        eventually("the later writes", || info(&mut client, "aof_buffer_length") == "0");
+        eventually("the later writes", || info_field(&mut client, "aof_buffer_length") == "0");
         assert_eq!(restored(directory.path()), "b c", "{line}");
-        assert_eq!(info(&mut client, "connected_slaves"), "0");
+        assert_eq!(info_field(&mut client, "connected_slaves"), "0");
         rewrite(&mut client, "BGREWRITEAOF");
         assert_eq!(restored(directory.path()), "b c", "{line}");
         assert!(!directory.path().join("redis-originals").exists());
@@ -63,12 +63,12 @@ fn a_copy_has_the_base_and_the_later_writes() {
 fn without_appendonly_there_is_only_the_base() {
     let directory = directory_with_fixtures(&[]);
     let service = Service::start_with_redis_options(directory.path(), &[]);
-    let mut client = client(&service);
+    let mut client = connect_when_loaded(&service);
     run(&mut client, &["SET a 1"]);
     rewrite(&mut client, "BGREWRITEAOF");
     run(&mut client, &["SET b 1"]);
     assert_eq!(restored(directory.path()), "a");
-    assert_eq!(info(&mut client, "aof_enabled"), "0");
+    assert_eq!(info_field(&mut client, "aof_enabled"), "0");
     // Enable `appendonly` while a rewrite is in progress.
     let mut both = redis::pipe();
     both.cmd("BGREWRITEAOF").cmd("CONFIG").arg(&["SET", "appendonly", "yes"]);
@@ -83,7 +83,7 @@ fn files_that_are_no_longer_appended_to_are_refused() {
     let directory = directory_with_fixtures(&[]);
     let path = directory.path();
     let service = Service::start_with_redis_options(path, APPENDONLY_YES);
-    let mut client = client(&service);
+    let mut client = connect_when_loaded(&service);
     rewrite(&mut client, "BGREWRITEAOF");
     let value = vec![b'x'; 1 << 20];
     for _ in 0..65 {
@@ -140,11 +140,11 @@ fn shutdown_nosave_leaves_all_data_in_the_append_only_files() {
 fn a_failed_rewrite_marks_the_base_of_an_earlier_one_as_outdated() {
     let directory = directory_with_fixtures(&[]);
     let service = Service::start_with_redis_options(directory.path(), &[]);
-    let mut client = client(&service);
+    let mut client = connect_when_loaded(&service);
     rewrite(&mut client, "BGREWRITEAOF");
     fs::create_dir(directory.path().join("appendonlydir/appendonly.aof.tmp")).unwrap();
     run(&mut client, &["SET a 1", "BGREWRITEAOF"]);
-    eventually("it fails", || info(&mut client, "aof_last_bgrewrite_status") == "err");
+    eventually("it fails", || info_field(&mut client, "aof_last_bgrewrite_status") == "err");
     assert!(is_outdated(directory.path()));
     assert!(super::admin::get(&service, "/metrics").1.contains("\naryavarth_save_failed 1\n"));
     service.stop().unwrap_err();
@@ -155,7 +155,7 @@ fn a_failed_rewrite_is_visible() {
     let directory = directory_with_fixtures(&[]);
     let service = Service::start_with_redis_options(directory.path(), &[]);
     fs::create_dir_all(directory.path().join("appendonlydir/appendonly.aof.tmp")).unwrap();
-    let mut client = client(&service);
+    let mut client = connect_when_loaded(&service);
     run(&mut client, &["BGREWRITEAOF"]);
-    eventually("it fails", || info(&mut client, "aof_last_bgrewrite_status") == "err");
+    eventually("it fails", || info_field(&mut client, "aof_last_bgrewrite_status") == "err");
 }

@@ -22,7 +22,7 @@ fn address(server: &InProcessServer) -> String {
 pub fn start_replica_of(source: &InProcessServer) -> InProcessServer {
     let setup = TestServer::new().with_port().set("repl-ping-replica-period", 3000);
     let replica = InProcessServer::start(setup.set("replicaof", address(source)));
-    catch_up(&replica, source);
+    wait_for_catch_up(&replica, source);
     replica
 }
 
@@ -33,20 +33,20 @@ pub fn send(server: &InProcessServer, lines: &str) -> Reply {
     lines.split(", ").map(call).last().unwrap()
 }
 
-pub fn info(server: &InProcessServer, field: &str) -> String {
+pub fn info_field(server: &InProcessServer, field: &str) -> String {
     server.client().info_field(field)
 }
 
 fn follow(server: &InProcessServer, source: &InProcessServer) {
     send(server, &format!("REPLICAOF {}", address(source)));
-    catch_up(server, source);
+    wait_for_catch_up(server, source);
 }
 
-pub fn catch_up(replica: &InProcessServer, source: &InProcessServer) {
+pub fn wait_for_catch_up(replica: &InProcessServer, source: &InProcessServer) {
     eventually("the replica has all writes", || {
-        info(replica, "master_link_status") == "up"
-            && info(replica, "master_replid") == info(source, "master_replid")
-            && info(replica, "slave_repl_offset") == info(source, "master_repl_offset")
+        info_field(replica, "master_link_status") == "up"
+            && info_field(replica, "master_replid") == info_field(source, "master_replid")
+            && info_field(replica, "slave_repl_offset") == info_field(source, "master_repl_offset")
     });
 }
 
@@ -68,14 +68,14 @@ fn a_restarted_replica_resumes_in_the_selected_database() {
     let primary = start_primary();
     let mut replica = start_replica_of(&primary);
     send(&primary, "SELECT 3, RPUSH list a");
-    catch_up(&replica, &primary);
+    wait_for_catch_up(&replica, &primary);
     replica.stop().unwrap();
     send(&primary, "SELECT 3, RPUSH list b");
     replica.restart();
-    catch_up(&replica, &primary);
+    wait_for_catch_up(&replica, &primary);
     assert_eq!(send(&replica, "SELECT 3, LLEN list"), Reply::Integer(2));
     assert_eq!(send(&replica, "DBSIZE"), Reply::Integer(0));
-    assert_eq!(info(&primary, "sync_full"), "1");
+    assert_eq!(info_field(&primary, "sync_full"), "1");
 }
 
 #[test]
@@ -83,12 +83,15 @@ fn a_restarted_replica_reports_its_offset_without_a_source() {
     let mut primary = start_primary();
     let mut replica = start_replica_of(&primary);
     send(&primary, "SET a 1, PUBLISH news hello");
-    catch_up(&replica, &primary);
-    let position = ["master_replid", "master_repl_offset"].map(|field| info(&primary, field));
+    wait_for_catch_up(&replica, &primary);
+    let position = ["master_replid", "master_repl_offset"].map(|field| info_field(&primary, field));
     primary.stop().unwrap();
     for _ in 0..2 {
         replica.restart();
-        assert_eq!(["master_replid", "slave_repl_offset"].map(|it| info(&replica, it)), position);
+        assert_eq!(
+            ["master_replid", "slave_repl_offset"].map(|it| info_field(&replica, it)),
+            position
+        );
     }
 }
 
@@ -103,16 +106,16 @@ fn a_key_survives_whose_life_was_extended_while_its_replica_was_down() {
             "MULTI, SET key 1 PXAT {deadline}, HSET h f 1 g 2, HPEXPIREAT h {deadline} FIELDS 1 f, EXEC"
         ),
     );
-    catch_up(&replica, &primary);
+    wait_for_catch_up(&replica, &primary);
     replica.stop().unwrap();
     send(&primary, "PERSIST key, HPERSIST h FIELDS 1 f");
     pass();
     replica.restart();
-    catch_up(&replica, &primary);
+    wait_for_catch_up(&replica, &primary);
     for read in ["GET key", "HLEN h"] {
         assert_eq!(send(&replica, read), send(&primary, read));
     }
-    assert_eq!(info(&primary, "sync_full"), "1");
+    assert_eq!(info_field(&primary, "sync_full"), "1");
 }
 
 #[test]
@@ -130,7 +133,7 @@ fn a_server_that_was_a_replica_by_command_resumes_unless_its_data_has_changed() 
         send(&source, "INCR a");
         follow(&replica, &source);
         assert_eq!(send(&replica, "MGET a b"), send(&source, "MGET a b"), "{change}");
-        assert_eq!(info(&source, "sync_full"), snapshots, "{change}");
+        assert_eq!(info_field(&source, "sync_full"), snapshots, "{change}");
     }
 }
 
@@ -143,7 +146,7 @@ fn a_write_of_another_program_leads_to_a_snapshot() {
     store.set("foreign", "1").unwrap();
     store.close().unwrap();
     replica.restart();
-    catch_up(&replica, &primary);
+    wait_for_catch_up(&replica, &primary);
     assert_eq!(send(&replica, "DBSIZE"), Reply::Integer(0));
 }
 
@@ -160,9 +163,10 @@ fn replicas_resume_after_a_restart_of_their_primary() {
     send(&primary, "RPUSH list b");
     // A replica counts an expired key until its primary removes it.
     eventually("the expired key is removed", || {
-        info(&replica, "db3").starts_with("keys=1,") && info(&replica, "db0").starts_with("keys=1,")
+        info_field(&replica, "db3").starts_with("keys=1,")
+            && info_field(&replica, "db0").starts_with("keys=1,")
     });
-    assert_eq!(info(&primary, "sync_full"), "0");
+    assert_eq!(info_field(&primary, "sync_full"), "0");
 }
 
 #[test]
@@ -171,18 +175,18 @@ fn after_a_failover_only_a_replica_with_other_writes_needs_a_snapshot() {
     let [behind, promoted, ahead] = [(); 3].map(|()| start_replica_of(&old));
     for (replica, item) in [(&behind, "a"), (&promoted, "b"), (&ahead, "c")] {
         send(&old, &format!("SELECT 3, RPUSH list {item}"));
-        catch_up(replica, &old);
+        wait_for_catch_up(replica, &old);
         cut_off(replica);
     }
-    let offset: u64 = info(&promoted, "slave_repl_offset").parse().unwrap();
+    let offset: u64 = info_field(&promoted, "slave_repl_offset").parse().unwrap();
     send(&promoted, "REPLICAOF NO ONE, SELECT 3, RPUSH list longer-than-c");
-    assert_eq!(info(&promoted, "master_replid2"), info(&old, "master_replid"));
-    assert_eq!(info(&promoted, "second_repl_offset"), (offset + 1).to_string());
+    assert_eq!(info_field(&promoted, "master_replid2"), info_field(&old, "master_replid"));
+    assert_eq!(info_field(&promoted, "second_repl_offset"), (offset + 1).to_string());
     for (replica, snapshots) in [(&behind, "0"), (&ahead, "1"), (&old, "2")] {
         follow(replica, &promoted);
         let read = "SELECT 3, LRANGE list 0 -1";
         assert_eq!(send(replica, read), send(&promoted, read));
-        assert_eq!(info(&promoted, "sync_full"), snapshots);
+        assert_eq!(info_field(&promoted, "sync_full"), snapshots);
     }
 }
 
@@ -193,7 +197,7 @@ fn the_old_primary_resumes_as_a_replica() {
     follow(&new, &old);
     for round in 0..2 {
         send(&old, "RPUSH list old");
-        catch_up(&new, &old);
+        wait_for_catch_up(&new, &old);
         send(&new, "REPLICAOF NO ONE, RPUSH list new");
         if round == 1 {
             old.restart();
@@ -203,7 +207,7 @@ fn the_old_primary_resumes_as_a_replica() {
         send(&old, "REPLICAOF NO ONE");
         follow(&new, &old);
     }
-    assert_eq!(info(&new, "sync_full"), "0");
+    assert_eq!(info_field(&new, "sync_full"), "0");
 }
 
 #[test]
@@ -212,7 +216,7 @@ fn the_old_primary_gets_a_key_back_that_has_expired_there() {
     let new = start_replica_of(&old);
     let (deadline, pass) = deadline();
     send(&old, &format!("SET key 1 PXAT {deadline}"));
-    catch_up(&new, &old);
+    wait_for_catch_up(&new, &old);
     old.stop().unwrap();
     send(&new, "REPLICAOF NO ONE, PERSIST key");
     pass();
@@ -226,13 +230,13 @@ fn a_chain_has_one_history() {
     let top = start_primary();
     let mut middle = start_replica_of(&top);
     send(&top, "SELECT 3, RPUSH list a");
-    catch_up(&middle, &top);
+    wait_for_catch_up(&middle, &top);
     // The replication stream will not repeat its `SELECT`, so the new replica must learn the
     // current database when it synchronizes.
     let last = start_replica_of(&middle);
     let push = |server: &InProcessServer| {
         let length = send(server, "SELECT 3, RPUSH list b");
-        catch_up(&last, server);
+        wait_for_catch_up(&last, server);
         assert_eq!(send(&last, "SELECT 3, LLEN list"), length);
     };
     push(&top);
@@ -242,5 +246,5 @@ fn a_chain_has_one_history() {
     follow(&last, &middle);
     send(&middle, "REPLICAOF NO ONE");
     push(&middle);
-    assert_eq!([&top, &middle].map(|it| info(it, "sync_full")), ["1", "0"]);
+    assert_eq!([&top, &middle].map(|it| info_field(it, "sync_full")), ["1", "0"]);
 }

@@ -24,7 +24,7 @@ pub fn assert_error(reply: &Reply, text: &str) {
 /// Sends the commands in one pipeline and asserts that all of them succeed.
 pub fn run_pipeline(client: &mut Connection, lines: impl Iterator<Item = String>) {
     let lines: Vec<String> = lines.map(|line| line + "\r\n").collect();
-    let replies = client.exchange(lines.concat().as_bytes(), lines.len());
+    let replies = client.send_and_receive(lines.concat().as_bytes(), lines.len());
     assert!(!replies.iter().any(Reply::has_error));
 }
 
@@ -392,7 +392,7 @@ fn a_user_who_may_only_restore_functions_creates_no_index() {
     let mut loader = server.client();
     run(&mut loader, "AUTH loader x");
     let restore = [&b"FUNCTION"[..], b"RESTORE", &dump];
-    assert_error(&loader.exchange(&encode_request(&restore), 1)[0], "NOPERM");
+    assert_error(&loader.send_and_receive(&encode_request(&restore), 1)[0], "NOPERM");
     assert_eq!(run_command(&mut client, "FT._LIST"), Reply::Array(Vec::new()));
     client.call(&restore);
     run(&mut client, "FT.INFO i");

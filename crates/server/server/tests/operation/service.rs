@@ -83,12 +83,12 @@ impl Service {
         self.embedded.server()
     }
 
-    pub fn admin(&self) -> SocketAddr {
-        self.embedded.running().unwrap().admin_address().unwrap()
+    pub fn admin_address(&self) -> SocketAddr {
+        self.embedded.running_server().unwrap().admin_address().unwrap()
     }
 
     /// Returns the disk space used by the server's files, in bytes.
-    pub fn disk_use(&self) -> u64 {
+    pub fn disk_usage(&self) -> u64 {
         let mut folders = vec![self.embedded.store_path()];
         let mut bytes = 0;
         while let Some(folder) = folders.pop() {

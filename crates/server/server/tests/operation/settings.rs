@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use aryavarth_settings::{
-    Config, ConfigSources, LiveConfig, Mutability, RedisArguments, SETTINGS, Setting, UserRewrite,
+    Config, ConfigSources, LiveConfig, Mutability, RedisArguments, SETTINGS, Setting,
+    UserRewritePolicy,
 };
 use aryavarth_testkit::{Connection, Reply};
 
@@ -120,7 +121,7 @@ fn each_accepted_value_of_each_setting_is_read_back() {
             }
             let saved = shown(&service);
             unchanged.retain(|name| before[*name] == saved[*name]);
-            service.server().config.rewrite(&UserRewrite::Keep).unwrap();
+            service.server().config.rewrite(&UserRewritePolicy::Keep).unwrap();
             service.stop().unwrap();
             service = start();
             shown(&service).iter().for_each(|(name, it)| assert_eq!(*it, saved[name], "{name}"));
@@ -155,7 +156,7 @@ fn an_included_file_does_not_override_a_saved_value() {
     live.set(&[(b"timeout", b"3"), (b"save", b"3 3")], |_| Ok(())).unwrap();
     live.set_replicaof(None);
     for _ in 0..2 {
-        live.rewrite(&UserRewrite::Keep).unwrap();
+        live.rewrite(&UserRewritePolicy::Keep).unwrap();
         let next = Config::load(&sources).unwrap();
         assert_eq!(
             ["timeout", "save", "replicaof"].map(|it| next.display_value(it)),
@@ -171,7 +172,7 @@ fn no_file_is_saved_that_the_next_start_would_refuse() {
         let sources = sources(file.path());
         let live = LiveConfig::new(Config::load(&sources).unwrap(), &sources);
         live.set(&[(b"tls-cert-file", b"unused.pem")], |_| Ok(())).unwrap();
-        let error = live.rewrite(&UserRewrite::Keep).unwrap_err().to_string();
+        let error = live.rewrite(&UserRewritePolicy::Keep).unwrap_err().to_string();
         assert!(error.contains("next start") && error.contains("tls-port"), "{error}");
         assert_eq!(std::fs::read(file.path()).unwrap(), b"");
     }

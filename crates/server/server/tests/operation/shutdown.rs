@@ -4,7 +4,7 @@
 use aryavarth_os::signals::Signal;
 use aryavarth_testkit::{Connection, Reply, eventually};
 
-use super::roles::{info, send, start_primary};
+use super::roles::{info_field, send, start_primary};
 use crate::embedded::InProcessServer;
 
 /// Starts a primary with a write that its replica has not acknowledged. Returns the primary and the
@@ -13,7 +13,7 @@ fn followed() -> (InProcessServer, Connection) {
     let primary = start_primary();
     let mut replica = primary.client();
     replica.send(&["PSYNC", "?", "-1"]).unwrap();
-    eventually("the replica is online", || info(&primary, "slave0").contains("state=online"));
+    eventually("the replica is online", || info_field(&primary, "slave0").contains("state=online"));
     send(&primary, "SET a 1");
     (primary, replica)
 }
@@ -27,11 +27,11 @@ fn begin_shutdown(primary: &InProcessServer) -> Connection {
 }
 
 fn await_wait(primary: &InProcessServer) {
-    eventually("the server waits", || !info(primary, "shutdown_in_milliseconds").is_empty());
+    eventually("the server waits", || !info_field(primary, "shutdown_in_milliseconds").is_empty());
 }
 
 fn is_stopping(primary: &InProcessServer) -> bool {
-    primary.server().data.shutdown().is_requested()
+    primary.server().data.shutdown_signal().is_requested()
 }
 
 #[test]

@@ -47,7 +47,7 @@ fn timer(service: &Service, stream: &TcpStream) -> Option<u64> {
     let remote = format!("0100007F:{peer:04X}");
     // Retry, because `/proc/net/tcp` may omit a socket while others change, and an unacknowledged
     // reply hides the keepalive timer.
-    let field = aryavarth_testkit::eventually_some("the socket is listed and idle", || {
+    let field = aryavarth_testkit::wait_for_value("the socket is listed and idle", || {
         let all = std::fs::read_to_string("/proc/net/tcp").unwrap();
         let mut lines = all.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
         let line = lines.find(|line| line[1] == local && line[2] == remote)?;

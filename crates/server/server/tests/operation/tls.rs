@@ -11,7 +11,7 @@ use redis::{ClientTlsConfig, Commands, TlsCertificates};
 use rustls::version::{TLS12, TLS13};
 use rustls::{ALL_VERSIONS, ClientConfig, ClientConnection, StreamOwned};
 
-use super::certificates::{Authority, Identity, TlsFiles, tls_client_config};
+use super::certificates::{CertificateAuthority, Identity, TlsTestFiles, tls_client_config};
 use super::service::{Service, assert_reply, connect, is_closed, write};
 
 const PING: &str = "*1\r\n$4\r\nPING\r\n";
@@ -23,14 +23,14 @@ type Stream = StreamOwned<ClientConnection, TcpStream>;
 /// them.
 struct Secure {
     service: Service,
-    files: TlsFiles,
-    authority: Authority,
+    files: TlsTestFiles,
+    authority: CertificateAuthority,
 }
 
 impl Secure {
     fn start(settings: &[(&str, &str)]) -> Secure {
-        let authority = Authority::new();
-        let files = TlsFiles::new(&authority.issue_certificate(), &authority);
+        let authority = CertificateAuthority::new();
+        let files = TlsTestFiles::new(&authority.issue_certificate(), &authority);
         let service = start(&files, settings).unwrap();
         Secure { service, files, authority }
     }
@@ -58,7 +58,10 @@ impl Secure {
     }
 }
 
-fn start(files: &TlsFiles, others: &[(&str, &str)]) -> Result<Service, aryavarth_server::Error> {
+fn start(
+    files: &TlsTestFiles,
+    others: &[(&str, &str)],
+) -> Result<Service, aryavarth_server::Error> {
     let settings = files.settings(others);
     let settings: Vec<(&str, &str)> =
         settings.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
@@ -94,7 +97,7 @@ fn tls_1_2_and_1_3_are_supported_unless_restricted() {
 
 #[test]
 fn certificates_of_clients_are_asked_for_as_the_settings_say() {
-    let other = Authority::new();
+    let other = CertificateAuthority::new();
     for (asked, without, with, strange) in
         [("yes", false, true, false), ("optional", true, true, false), ("no", true, true, true)]
     {
@@ -124,7 +127,7 @@ fn a_failed_handshake_does_not_affect_other_clients() {
     let secure = Secure::start(&NO_CERTIFICATES);
     let mut stream = secure.open(secure.plain());
     assert!(is_served(&mut stream));
-    let stranger = tls_client_config(&Authority::new(), None, ALL_VERSIONS);
+    let stranger = tls_client_config(&CertificateAuthority::new(), None, ALL_VERSIONS);
     assert!(!is_served(&mut secure.open(stranger)));
     assert!(is_served(&mut stream));
 }
@@ -148,13 +151,13 @@ fn reloaded_certificates_apply_to_new_connections_unless_invalid() {
     // Setting `tls-cert-file` reloads the file, even if the path is unchanged.
     let third = secure.authority.issue_certificate();
     secure.files.write_identity(&third);
-    let path = secure.files.certificate().display().to_string();
+    let path = secure.files.certificate_path().display().to_string();
     secure.service.set("tls-cert-file", &path).unwrap();
     assert_eq!(shown(&secure), third.der());
 
-    write(&secure.files.key(), &second.key);
+    write(&secure.files.key_path(), &second.key);
     let refused = secure.service.set("tls-cert-file", &path).unwrap_err().to_string();
-    let key = secure.files.key().display().to_string();
+    let key = secure.files.key_path().display().to_string();
     assert_eq!(
         refused,
         format!(
@@ -163,7 +166,7 @@ fn reloaded_certificates_apply_to_new_connections_unless_invalid() {
         )
     );
     secure.service.server().handle_signal(Signal::Reload);
-    write(&secure.files.certificate(), "nothing");
+    write(&secure.files.certificate_path(), "nothing");
     secure.service.server().handle_signal(Signal::Reload);
     assert_eq!(shown(&secure), third.der());
     assert!(is_served(&mut old));
@@ -171,12 +174,12 @@ fn reloaded_certificates_apply_to_new_connections_unless_invalid() {
 
 #[test]
 fn a_server_does_not_start_on_wrong_files_and_says_which() {
-    let authority = Authority::new();
-    let files = TlsFiles::new(&authority.issue_certificate(), &authority);
-    let refusal = |files: &TlsFiles| start(files, &[]).err().unwrap().to_string();
-    let certificate = files.certificate();
-    let key = files.key();
-    let ca = files.authority();
+    let authority = CertificateAuthority::new();
+    let files = TlsTestFiles::new(&authority.issue_certificate(), &authority);
+    let refusal = |files: &TlsTestFiles| start(files, &[]).err().unwrap().to_string();
+    let certificate = files.certificate_path();
+    let key = files.key_path();
+    let ca = files.ca_path();
 
     write(&ca, "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n");
     assert!(refusal(&files).starts_with(&format!("{}: holds a certificate", ca.display())));
@@ -198,11 +201,11 @@ fn a_server_does_not_start_on_wrong_files_and_says_which() {
 
 #[test]
 fn an_expired_certificate_is_loaded_and_its_expiry_reported() {
-    let authority = Authority::new();
-    let files = TlsFiles::new(&authority.issue_expired_certificate(), &authority);
+    let authority = CertificateAuthority::new();
+    let files = TlsTestFiles::new(&authority.issue_expired_certificate(), &authority);
     let service = start(&files, &NO_CERTIFICATES).unwrap();
     // The server must report the certificate's expiry date, 2020-01-01.
-    let ends = service.server().tls.expiries().all();
+    let ends = service.server().tls.certificate_expiries().all();
     let own = ends.iter().find(|(setting, _)| *setting == "tls-cert-file");
     assert_eq!(own.map(|(_, expiry)| expiry.at), Some(Duration::from_secs(1_577_836_800)));
 }
@@ -338,8 +341,8 @@ fn a_client_on_the_wrong_port_fails_immediately() {
 fn a_source_is_followed_over_tls_only_if_its_certificate_is_trusted() {
     let source = Secure::start(&[("tls-auth-clients", "yes")]);
     assert_reply(&mut source.service.connect(), "SET a 1\r\n", "+OK\r\n");
-    let follow = |trusted: &Authority| {
-        let files = TlsFiles::new(&source.authority.issue_certificate(), trusted);
+    let follow = |trusted: &CertificateAuthority| {
+        let files = TlsTestFiles::new(&source.authority.issue_certificate(), trusted);
         let replica = start(&files, &[]).unwrap();
         let port = source.service.tls_port;
         let requests = format!("CONFIG SET tls-replication yes\r\nREPLICAOF localhost {port}\r\n");
@@ -348,7 +351,7 @@ fn a_source_is_followed_over_tls_only_if_its_certificate_is_trusted() {
         (redis::Client::open(url).unwrap().get_connection().unwrap(), replica, files)
     };
 
-    let (mut client, _replica, _files) = follow(&Authority::new());
+    let (mut client, _replica, _files) = follow(&CertificateAuthority::new());
     eventually("the certificate is refused", || {
         let info: String = redis::cmd("INFO").arg("replication").query(&mut client).unwrap();
         info.contains("aryavarth_source_error:TLS handshake failed: invalid peer certificate")

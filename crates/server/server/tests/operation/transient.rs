@@ -240,7 +240,7 @@ fn start_on_simulated_disk(setup: TestServer) -> (InProcessServer, SimDisk) {
     let disk = SimDisk::new();
     disk.create_directory(&setup.store_path()).unwrap();
     let server = InProcessServer::start_with_launcher(setup, |config, sources| {
-        aryavarth_server::start_node_on(
+        aryavarth_server::start_node_with_disk(
             Arc::new(disk.clone()),
             config,
             sources,

@@ -94,7 +94,7 @@ fn flushall_removes_more_keys_than_fit_in_one_batch() {
         let key = format!("{number:060000}");
         assert_eq!(client.0.call(&[b"SET", key.as_bytes(), b"x"]), simple("OK"));
     }
-    let answers = client.0.exchange(b"MULTI\r\nFLUSHALL\r\nSET a 1\r\nEXEC\r\n", 4);
+    let answers = client.0.send_and_receive(b"MULTI\r\nFLUSHALL\r\nSET a 1\r\nEXEC\r\n", 4);
     let Reply::Error(refusal) = &answers[3] else { panic!("{answers:?}") };
     assert!(refusal.starts_with("EXECABORT") && refusal.contains("more keys"), "{refusal}");
     assert_eq!(client.call("DBSIZE"), Reply::Integer(1900));
@@ -137,7 +137,8 @@ fn wait_aof_syncs_what_was_written() {
         let server = start(durability);
         let mut client = connect(&server);
         for _ in 0..20 {
-            let answers = client.0.exchange(b"SET a 1\r\nWAITAOF 1 0 0\r\nWAITAOF 0 0 0\r\n", 3);
+            let answers =
+                client.0.send_and_receive(b"SET a 1\r\nWAITAOF 1 0 0\r\nWAITAOF 0 0 0\r\n", 3);
             let synced = Reply::Array(vec![Reply::Integer(1), Reply::Integer(0)]);
             assert_eq!(answers, [simple("OK"), synced.clone(), synced], "{durability}");
         }

@@ -4,7 +4,7 @@
 
 use std::io::{Read, Write};
 
-use aryavarth::{Effect, KvStore, WriteBatch};
+use aryavarth::{KvStore, WriteBatch, WriteEffect};
 use aryavarth_testkit::{Reply, TestServer, encode_request, take_reply};
 use aryavarth_types::types::ValueType;
 
@@ -27,7 +27,7 @@ fn start() -> InProcessServer {
     let mut batch = WriteBatch::new();
     for (key, value_type, value) in planted() {
         let tag = value_type.tag();
-        batch.push(key.as_bytes(), Effect::Set { value, tag, expires_at: None });
+        batch.push(key.as_bytes(), WriteEffect::Set { value, tag, expires_at: None });
     }
     store.write(&batch).unwrap();
     store.close().unwrap();

@@ -146,7 +146,7 @@ impl MeasuredValue {
 pub fn execute(client: &mut Connection, lines: &[String]) {
     let encode = |line: &String| encode_request(&line.split(' ').collect::<Vec<_>>());
     let requests = lines.iter().map(encode).collect::<Vec<_>>().concat();
-    for (line, reply) in lines.iter().zip(client.exchange(&requests, lines.len())) {
+    for (line, reply) in lines.iter().zip(client.send_and_receive(&requests, lines.len())) {
         assert!(!reply.has_error(), "{line:.200}: {reply:?}");
     }
 }

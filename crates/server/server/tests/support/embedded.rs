@@ -57,12 +57,12 @@ impl InProcessServer {
         self.launch(ConfigSources::default(), aryavarth_server::start).unwrap();
     }
 
-    pub fn running(&self) -> Option<&RunningServer> {
+    pub fn running_server(&self) -> Option<&RunningServer> {
         self.running.as_ref()
     }
 
     pub fn server(&self) -> &Arc<Server> {
-        self.running().unwrap().server()
+        self.running_server().unwrap().server()
     }
 
     /// Shuts the server down gracefully if it is running, and returns any fatal error from its run

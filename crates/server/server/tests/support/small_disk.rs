@@ -33,7 +33,7 @@ impl SmallDisk {
     }
 
     /// Removes the ballast file, which frees the space that it occupied.
-    pub fn free(&self) {
+    pub fn remove_ballast(&self) {
         std::fs::remove_file(self.ballast()).unwrap();
     }
 

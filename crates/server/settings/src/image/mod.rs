@@ -19,10 +19,12 @@ use self::table::{
     FILES, OPTION_LISTS, ROWS, SENTINEL_FOLDERS, SENTINEL_VARIABLES, VariableCondition,
     VariableFormat, VariableMapping,
 };
-use self::variables::{PREFIXES, VariableValue, Variables, variable_problem};
+use self::variables::{PREFIXES, VariableValue, Variables, env_var_error};
 use crate::error::{ConfigProblem, SettingOrigin};
-use crate::protection::{Protection, ProtectionRequest, implied_protection_requests, parse_switch};
-use crate::redis::{Directive, NO_SENTINEL, RedisInvocation};
+use crate::protection::{
+    SecurityFeature, SecurityRequirement, implied_security_requirements, parse_switch,
+};
+use crate::redis::{Directive, RedisInvocation, SENTINEL_UNSUPPORTED_MESSAGE};
 use crate::table::Config;
 use crate::types::Switch;
 
@@ -41,7 +43,7 @@ pub struct ImageConfig<'a> {
     pub defaults: Vec<Directive>,
     /// Options that take precedence over the container's command line.
     pub overrides: Vec<Directive>,
-    requests: Vec<ProtectionRequest>,
+    requests: Vec<SecurityRequirement>,
 }
 
 impl<'a> ImageConfig<'a> {
@@ -56,7 +58,7 @@ impl<'a> ImageConfig<'a> {
             Some("protections") => true,
             Some("all") => false,
             Some(_) => {
-                return Err(variable_problem(
+                return Err(env_var_error(
                     IMAGE_VARIABLE,
                     "not an allowed value",
                     "allowed: none, protections, all",
@@ -89,13 +91,17 @@ impl<'a> ImageConfig<'a> {
 
     /// Finalizes `config` after all other sources have been applied. Returns the security features,
     /// such as a password or TLS, that the environment variables ask for.
-    pub fn finish(mut self, config: &mut Config) -> Result<Vec<ProtectionRequest>, ConfigProblem> {
+    pub fn finish(
+        mut self,
+        config: &mut Config,
+    ) -> Result<Vec<SecurityRequirement>, ConfigProblem> {
         self.requests.extend(password::apply(&self.variables, config)?);
         // Drop duplicates, because a variable and a file may both disable the same command.
         let mut seen = std::collections::BTreeSet::new();
         let renamed = &mut config.redis.renamed_commands;
         renamed.retain(|(old, new)| !new.is_empty() || seen.insert(old.to_ascii_lowercase()));
-        if config.port != 0 && self.requests.iter().any(|request| request.0 == Protection::Tls) {
+        if config.port != 0 && self.requests.iter().any(|request| request.0 == SecurityFeature::Tls)
+        {
             let note =
                 format!("port {} serves clients without TLS: set it to 0 to close it", config.port);
             config.redis.notes.push(note);
@@ -133,12 +139,12 @@ impl<'a> ImageConfig<'a> {
 
     fn read_network(&mut self) -> Result<(), ConfigProblem> {
         if let Some(remote) = self.variables.get(&["ALLOW_REMOTE_CONNECTIONS"])?
-            && remote.parse_as_switch()? == Switch::No
+            && remote.parse_yes_no()? == Switch::No
         {
             self.add(&remote, &["bind", "127.0.0.1"]);
         }
         if let Some(tls) = self.variables.get(&["TLS_ENABLED"])?
-            && tls.parse_as_switch()? == Switch::Yes
+            && tls.parse_yes_no()? == Switch::Yes
         {
             let port = self.text_or(&["TLS_PORT_NUMBER", "TLS_PORT"], USUAL_PORT)?;
             // Disable the plaintext port only if TLS takes it over. Bitnami's images serve both
@@ -162,7 +168,7 @@ impl<'a> ImageConfig<'a> {
             "master" | "primary" => return Ok(()),
             "slave" | "replica" => {}
             _ => {
-                return Err(variable_problem(
+                return Err(env_var_error(
                     &mode.variable,
                     "not an allowed value",
                     "allowed: master, primary, slave, replica",
@@ -180,7 +186,7 @@ impl<'a> ImageConfig<'a> {
             )
         } else {
             let advice = "set REDIS_MASTER_HOST or VALKEY_PRIMARY_HOST";
-            return Err(variable_problem(&mode.variable, "a replica needs a primary", advice));
+            return Err(env_var_error(&mode.variable, "a replica needs a primary", advice));
         };
         self.add(&mode, &["replicaof", &host, &port]);
         Ok(())
@@ -188,18 +194,19 @@ impl<'a> ImageConfig<'a> {
 
     /// Fails if the container is configured for Bitnami's Sentinel image.
     fn refuse_sentinel(&self) -> Result<(), ConfigProblem> {
-        let advice =
-            format!("{NO_SENTINEL}. If this container is a server, set REDIS_REPLICATION_MODE");
+        let advice = format!(
+            "{SENTINEL_UNSUPPORTED_MESSAGE}. If this container is a server, set REDIS_REPLICATION_MODE"
+        );
         for name in SENTINEL_VARIABLES {
             if let Some(given) = self.variables.get(&[name])? {
-                return Err(variable_problem(&given.variable, "asks for a Sentinel", &advice));
+                return Err(env_var_error(&given.variable, "asks for a Sentinel", &advice));
             }
         }
         let Some(folder) = SENTINEL_FOLDERS.iter().find(|folder| Path::new(folder).exists()) else {
             return Ok(());
         };
         let place = SettingOrigin::Whole(folder.into());
-        Err(ConfigProblem { place, ..variable_problem(folder, "asks for a Sentinel", &advice) })
+        Err(ConfigProblem { place, ..env_var_error(folder, "asks for a Sentinel", &advice) })
     }
 
     /// Includes the well-known configuration files that exist. A file in an unreadable directory is
@@ -221,7 +228,7 @@ impl<'a> ImageConfig<'a> {
             let Ok(RedisInvocation::Serve(list)) =
                 RedisInvocation::parse(words.map(OsString::from))
             else {
-                return Err(variable_problem(
+                return Err(env_var_error(
                     &given.variable,
                     "not a list of options",
                     "write --NAME VALUE …",
@@ -245,13 +252,13 @@ impl<'a> ImageConfig<'a> {
             let rest = PREFIXES.iter().find_map(|prefix| name.strip_prefix(prefix));
             let rest = rest.unwrap_or_default().trim_end_matches("_FILE");
             if *name == "REQUIREPASS" {
-                self.requests.push(ProtectionRequest(
-                    Protection::Password,
+                self.requests.push(SecurityRequirement(
+                    SecurityFeature::Password,
                     SettingOrigin::Variable((*name).to_owned()),
                 ));
             } else if !(password::NAMES.contains(&rest) || (is_tls_off && rest.starts_with("TLS_")))
             {
-                self.requests.extend(implied_protection_requests(
+                self.requests.extend(implied_security_requirements(
                     &["redis", "valkey"],
                     name,
                     &value.to_string_lossy(),
@@ -260,8 +267,10 @@ impl<'a> ImageConfig<'a> {
         }
         if let Some(variable) = self.variables.find_defined(&["ACLFILE"]) {
             // An empty `ACLFILE` is harmless only if a password is set.
-            self.requests
-                .push(ProtectionRequest(Protection::Password, SettingOrigin::Variable(variable)));
+            self.requests.push(SecurityRequirement(
+                SecurityFeature::Password,
+                SettingOrigin::Variable(variable),
+            ));
         }
         Ok(())
     }

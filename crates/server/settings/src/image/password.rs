@@ -1,9 +1,9 @@
 //! Handles `REDIS_PASSWORD`, which Bitnami's images enforce and the official images ignore. Here it
 //! sets the password unless another source has already set one.
 
-use super::variables::{Variables, variable_problem};
+use super::variables::{Variables, env_var_error};
 use crate::error::{ConfigProblem, SettingOrigin};
-use crate::protection::{Protection, ProtectionRequest};
+use crate::protection::{SecurityFeature, SecurityRequirement};
 use crate::table::Config;
 use crate::types::{Secret, Switch};
 
@@ -14,7 +14,7 @@ const ALLOW_EMPTY: &str = "ALLOW_EMPTY_PASSWORD";
 pub fn apply(
     variables: &Variables<'_>,
     config: &mut Config,
-) -> Result<Option<ProtectionRequest>, ConfigProblem> {
+) -> Result<Option<SecurityRequirement>, ConfigProblem> {
     let given = variables.get(NAMES);
     if config.has_password() {
         // An unreadable password file is not an error here, because the container's command may
@@ -23,9 +23,9 @@ pub fn apply(
         let differing =
             differing.filter(|it| config.requirepass.reveal().is_some_and(|set| set != it.text));
         let Some(given) = differing else { return Ok(None) };
-        let other = config.origin_of("requirepass");
+        let other = config.setting_origin("requirepass");
         if matches!(other, SettingOrigin::Variable(_)) {
-            return Err(variable_problem(
+            return Err(env_var_error(
                 &given.variable,
                 format!("differs from {other}"),
                 "remove one of the two",
@@ -38,11 +38,11 @@ pub fn apply(
         return Ok(None);
     }
     let Some(given) = given? else { return check_absence(variables, config) };
-    if config.origin_of("requirepass") == SettingOrigin::Default {
+    if config.setting_origin("requirepass") == SettingOrigin::Default {
         config.requirepass = Secret::new(given.text.as_str());
         config.origins.record("requirepass", given.origin());
     }
-    Ok(Some(ProtectionRequest(Protection::Password, given.origin())))
+    Ok(Some(SecurityRequirement(SecurityFeature::Password, given.origin())))
 }
 
 /// Checks that starting without a password is intended. An empty variable usually means that a
@@ -50,12 +50,12 @@ pub fn apply(
 fn check_absence(
     variables: &Variables<'_>,
     config: &Config,
-) -> Result<Option<ProtectionRequest>, ConfigProblem> {
+) -> Result<Option<SecurityRequirement>, ConfigProblem> {
     match variables.find_defined(NAMES) {
         Some(empty)
             if variables.get_exact(ALLOW_EMPTY)?.is_none() && !config.aclfile_requires_login() =>
         {
-            Err(variable_problem(
+            Err(env_var_error(
                 &empty,
                 "must not be empty",
                 "set a password, or ALLOW_EMPTY_PASSWORD=yes",
@@ -65,8 +65,10 @@ fn check_absence(
     }
 }
 
-fn check_allowance(variables: &Variables<'_>) -> Result<Option<ProtectionRequest>, ConfigProblem> {
+fn check_allowance(
+    variables: &Variables<'_>,
+) -> Result<Option<SecurityRequirement>, ConfigProblem> {
     let Some(allowed) = variables.get_exact(ALLOW_EMPTY)? else { return Ok(None) };
-    Ok((allowed.parse_as_switch()? == Switch::No)
-        .then(|| ProtectionRequest(Protection::Password, allowed.origin())))
+    Ok((allowed.parse_yes_no()? == Switch::No)
+        .then(|| SecurityRequirement(SecurityFeature::Password, allowed.origin())))
 }

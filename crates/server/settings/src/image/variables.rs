@@ -27,14 +27,13 @@ impl VariableValue {
         SettingOrigin::Variable(self.variable.clone())
     }
 
-    pub fn parse_as_switch(&self) -> Result<Switch, ConfigProblem> {
-        parse_switch(&self.text).ok_or_else(|| {
-            variable_problem(&self.variable, "neither yes nor no", "write yes or no")
-        })
+    pub fn parse_yes_no(&self) -> Result<Switch, ConfigProblem> {
+        parse_switch(&self.text)
+            .ok_or_else(|| env_var_error(&self.variable, "neither yes nor no", "write yes or no"))
     }
 }
 
-pub fn variable_problem(variable: &str, what: impl Into<String>, advice: &str) -> ConfigProblem {
+pub fn env_var_error(variable: &str, what: impl Into<String>, advice: &str) -> ConfigProblem {
     let place = SettingOrigin::Variable(variable.to_owned());
     ConfigProblem { place, setting: None, what: what.into(), advice: Some(advice.to_owned()) }
 }
@@ -54,7 +53,7 @@ impl<'a> Variables<'a> {
         };
         let text = value
             .to_str()
-            .ok_or_else(|| variable_problem(variable, "the value is not UTF-8", "change it"))?;
+            .ok_or_else(|| env_var_error(variable, "the value is not UTF-8", "change it"))?;
         Ok(Some(VariableValue { variable: variable.to_owned(), text: text.to_owned() }))
     }
 
@@ -68,7 +67,7 @@ impl<'a> Variables<'a> {
         }
         if let Some(other) = found.iter().find(|other| other.text != found[0].text) {
             let what = format!("differs from {}", found[0].variable);
-            return Err(variable_problem(&other.variable, what, "remove one of the two"));
+            return Err(env_var_error(&other.variable, what, "remove one of the two"));
         }
         Ok(found.pop())
     }
@@ -90,11 +89,11 @@ fn content(
 ) -> Result<VariableValue, ConfigProblem> {
     let text = disk::read_text(Path::new(&path)).map_err(|error| {
         let advice = "the server's user must be able to read it: by default redis (999)";
-        variable_problem(&variable, format!("{path} cannot be read: {error}"), advice)
+        env_var_error(&variable, format!("{path} cannot be read: {error}"), advice)
     })?;
     if text.trim().is_empty() {
         let advice = "write the value into it, or remove the variable";
-        return Err(variable_problem(&variable, format!("{path} is empty"), advice));
+        return Err(env_var_error(&variable, format!("{path} is empty"), advice));
     }
     Ok(VariableValue { variable, text: text.trim_end_matches(['\r', '\n']).to_owned() })
 }

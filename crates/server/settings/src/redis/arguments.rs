@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use aryavarth_resp::split_inline;
 
 /// The error shown when this program is started as a Sentinel.
-pub const NO_SENTINEL: &str = "this program is no Sentinel. There are two ways on: run a replicated \
+pub const SENTINEL_UNSUPPORTED_MESSAGE: &str = "this program is no Sentinel. There are two ways on: run a replicated \
     server with `sentinel-port`, whose nodes answer as Sentinels and need no further process; or keep \
     the Sentinels of Redis or Valkey, with their own image, and let them watch these servers. See \
     docs/sentinel.md";
@@ -64,7 +64,9 @@ impl RedisInvocation {
                 );
             }
             ["--check-system", ..] => return Err("--check-system is not supported".to_owned()),
-            _ if texts.contains(&"--sentinel") => return Err(NO_SENTINEL.to_owned()),
+            _ if texts.contains(&"--sentinel") => {
+                return Err(SENTINEL_UNSUPPORTED_MESSAGE.to_owned());
+            }
             _ => {}
         }
         let mut arguments = RedisArguments::default();

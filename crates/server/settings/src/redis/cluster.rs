@@ -87,8 +87,10 @@ impl ClusterOptions {
     }
 
     fn problem(&self, config: &Config, name: &str, what: &str, advice: &str) -> ConfigProblem {
-        let place =
-            self.0.get(name).map_or_else(|| config.origin_of(name), |(_, place)| place.clone());
+        let place = self
+            .0
+            .get(name)
+            .map_or_else(|| config.setting_origin(name), |(_, place)| place.clone());
         let what = what.to_owned();
         let advice = Some(advice.to_owned());
         ConfigProblem { place, setting: Some(name.to_owned()), what, advice }

@@ -7,11 +7,11 @@ use super::super::aliases::{READ_ONLY_ALIAS, find_alias};
 use super::super::disk;
 use super::super::error::{ConfigProblem, SettingOrigin};
 use super::super::refusal::InvalidValue;
-use super::super::setting::{Bounds, Mutability, Secrecy, Setting, unknown_setting};
+use super::super::setting::{Bounds, Mutability, Secrecy, Setting, unknown_setting_error};
 use super::super::table::Config;
-use super::super::types::UserLine;
+use super::super::types::AclUserDefinition;
 use super::super::units::parse_size;
-use super::arguments::{NO_SENTINEL, RedisArguments, split};
+use super::arguments::{RedisArguments, SENTINEL_UNSUPPORTED_MESSAGE, split};
 use super::cluster::ClusterOptions;
 use super::options::find_option;
 use super::synonyms::canonical_name;
@@ -197,7 +197,7 @@ impl Loader<'_> {
                 Err("this module is built in, and takes no arguments: remove them".into())
             }
             ("loadmodule", _) => Err("modules cannot be loaded: remove this line".into()),
-            ("sentinel", _) => Err(NO_SENTINEL.into()),
+            ("sentinel", _) => Err(SENTINEL_UNSUPPORTED_MESSAGE.into()),
             // If this option were ignored, clients with certificates would get the permissions of
             // the `default` user.
             ("tls-auth-clients-user", [field]) if !field.eq_ignore_ascii_case("off") => Err(
@@ -210,7 +210,7 @@ impl Loader<'_> {
             _ => match self.assign(&name, &values, &place) {
                 Some(outcome) => outcome,
                 None => {
-                    self.problems.push(unknown_setting(place, &name, |setting| setting.name.to_owned()));
+                    self.problems.push(unknown_setting_error(place, &name, |setting| setting.name.to_owned()));
                     return;
                 }
             },
@@ -263,7 +263,7 @@ impl Loader<'_> {
         if values.iter().any(is_split) {
             return Err("a rule of a user contains a space: use an `aclfile`".into());
         }
-        self.config.user.push(UserLine { line: values.join(" "), place: place.clone() });
+        self.config.user.push(AclUserDefinition { line: values.join(" "), place: place.clone() });
         self.config.origins.record("user", place.clone());
         Ok(())
     }
@@ -330,7 +330,7 @@ impl Loader<'_> {
         let problem = |refusal: InvalidValue| {
             let shown = Some(text.as_str()).filter(|_| setting.secrecy == Secrecy::Plain);
             let ConfigProblem { what, advice, .. } =
-                setting.invalid_value_problem(SettingOrigin::Default, shown, &refusal);
+                setting.invalid_value_error(SettingOrigin::Default, shown, &refusal);
             Refused { what, advice }
         };
         taken.map_err(problem)?;

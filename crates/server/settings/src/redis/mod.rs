@@ -27,7 +27,7 @@ mod tests;
 use std::collections::BTreeMap;
 use std::fmt;
 
-pub use arguments::{NO_SENTINEL, RedisArguments, RedisInvocation};
+pub use arguments::{RedisArguments, RedisInvocation, SENTINEL_UNSUPPORTED_MESSAGE};
 pub use load::{Directive, load};
 pub use options::{RedisOption, find_option, ignored_option_groups, options};
 pub use restricted::{RESTRICTED, unsupported_values};

@@ -2,7 +2,7 @@
 //! preserving all others.
 
 use super::super::aliases::{ALIASES, find_alias};
-use super::super::rewrite::UserRewrite;
+use super::super::rewrite::UserRewritePolicy;
 use super::super::setting::Setting;
 use super::super::table::Config;
 use super::arguments::split;
@@ -17,7 +17,7 @@ pub fn rewrite_redis_conf<'a>(
     text: &str,
     changed: impl Iterator<Item = &'a str>,
     config: &Config,
-    users: &UserRewrite,
+    users: &UserRewritePolicy,
 ) -> String {
     let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
     let has_includes = lines.iter().any(|line| is_include(line));
@@ -36,7 +36,7 @@ pub fn rewrite_redis_conf<'a>(
         };
         put(&mut lines, name, new);
     }
-    if let UserRewrite::Replace(users) = users {
+    if let UserRewritePolicy::Replace(users) = users {
         put(&mut lines, "user", users.iter().map(|user| line_of_words("user", user)).collect());
     }
     let mut text = lines.join("\n");

@@ -8,8 +8,8 @@ use std::time::Duration;
 use aryavarth::Durability;
 
 use super::super::{
-    BindAddress, Bytes, ClientCertificates, Config, FileMode, LogFormat, LogLevel, OnUnavailable,
-    Seconds, SettingOrigin, SizeOrPercent, Switch, TimeSpan, TlsVersion,
+    BindAddress, BindFailurePolicy, Bytes, ClientCertificates, Config, FileMode, LogFormat,
+    LogLevel, Seconds, SettingOrigin, SizeOrPercent, Switch, TimeSpan, TlsVersion,
 };
 use super::{Scratch, differing, errors_of, from};
 
@@ -17,7 +17,7 @@ use super::{Scratch, differing, errors_of, from};
 fn empty_sources_give_the_defaults() {
     let config = Config::load(&from(&[("HOME", "/root"), ("PATH", "")], &[])).unwrap();
     assert_eq!(differing(&config, &Config::default()), Vec::<&str>::new());
-    assert_eq!(config.origin_of("port"), SettingOrigin::Default);
+    assert_eq!(config.setting_origin("port"), SettingOrigin::Default);
 }
 
 #[test]
@@ -74,9 +74,12 @@ fn a_file_gives_every_kind_of_value() {
     assert_eq!(
         config.bind,
         [
-            BindAddress { address: "10.0.0.1".parse().unwrap(), absence: OnUnavailable::Skipped },
-            BindAddress { address: any, absence: OnUnavailable::Fails },
-            BindAddress { address: local, absence: OnUnavailable::Fails },
+            BindAddress {
+                address: "10.0.0.1".parse().unwrap(),
+                absence: BindFailurePolicy::Skipped
+            },
+            BindAddress { address: any, absence: BindFailurePolicy::Fails },
+            BindAddress { address: local, absence: BindFailurePolicy::Fails },
         ]
     );
     assert_eq!((config.port, config.tls_port, config.timeout), (7000, 0, Seconds(30)));
@@ -96,8 +99,11 @@ fn a_file_gives_every_kind_of_value() {
     assert_eq!(config.durability, Durability::Interval(Duration::from_millis(100)));
     assert_eq!((config.admin_address, config.log_level), (None, LogLevel::Debug));
     assert_eq!(config.log_format, LogFormat::Json);
-    assert_eq!(config.slowlog_log_slower_than.non_negative(), None);
-    assert!(matches!(config.origin_of("port"), SettingOrigin::File { line: 3, column: 9, .. }));
+    assert_eq!(config.slowlog_log_slower_than.non_negative_duration(), None);
+    assert!(matches!(
+        config.setting_origin("port"),
+        SettingOrigin::File { line: 3, column: 9, .. }
+    ));
 }
 
 #[test]
@@ -112,10 +118,10 @@ fn flags_override_the_environment_which_overrides_the_file() {
     assert_eq!((config.port, config.maxclients, config.timeout), (1, 2, Seconds(3)));
     assert_eq!(config.dir, PathBuf::from("/d"));
     assert_eq!(
-        config.origin_of("maxclients"),
+        config.setting_origin("maxclients"),
         SettingOrigin::Variable("ARYAVARTH_MAXCLIENTS".to_owned())
     );
-    assert_eq!(config.origin_of("timeout"), SettingOrigin::Flag("timeout".to_owned()));
+    assert_eq!(config.setting_origin("timeout"), SettingOrigin::Flag("timeout".to_owned()));
 }
 
 #[test]

@@ -217,6 +217,10 @@ fn each_restriction_of_clients_needs_authenticated_nodes() {
         ("--rename-command keys ''", Some("rename-command")),
         ("--tls-port 7 --tls-cert-file c --tls-key-file k --tls-ca-cert-file a", Some("tls-port")),
     ] {
-        assert_eq!(load("", options).unwrap().client_protection(), expected, "{options}");
+        assert_eq!(
+            load("", options).unwrap().active_access_control_setting(),
+            expected,
+            "{options}"
+        );
     }
 }

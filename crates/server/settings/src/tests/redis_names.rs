@@ -95,13 +95,13 @@ fn toml_may_have_the_settings_of_redis_with_or_without_quotes() {
 fn a_default_that_the_operator_repeats_counts_as_given() {
     let live = live();
     assert!(
-        live.snapshot().explicit_appendonly().is_none()
-            && live.snapshot().explicit_save().is_none()
+        live.snapshot().configured_appendonly().is_none()
+            && live.snapshot().configured_save_points().is_none()
     );
     live.set(&[(b"appendonly", b"yes"), (b"save", b"")], |_| Ok(())).unwrap();
     let started = Config::load(&from(&[("ARYAVARTH_APPENDONLY", "yes")], &[("save", "")])).unwrap();
     for config in [&*live.snapshot(), &started] {
-        assert_eq!(config.explicit_appendonly(), Some(Switch::Yes));
-        assert!(config.explicit_save().unwrap().is_empty());
+        assert_eq!(config.configured_appendonly(), Some(Switch::Yes));
+        assert!(config.configured_save_points().unwrap().is_empty());
     }
 }

@@ -2,7 +2,7 @@
 
 use std::os::unix::fs::PermissionsExt;
 
-use super::super::{Config, ConfigSources, LiveConfig, RewriteError, UserRewrite};
+use super::super::{Config, ConfigSources, LiveConfig, RewriteError, UserRewritePolicy};
 use super::{Scratch, differing};
 
 fn set(live: &LiveConfig, name: &str, value: &str) {
@@ -24,7 +24,7 @@ fn changed_settings_are_updated_in_place() {
     let live = scratch.live();
     set(&live, "timeout", "7");
     set(&live, "proto-max-bulk-len", "512mb");
-    live.rewrite(&UserRewrite::Keep).unwrap();
+    live.rewrite(&UserRewritePolicy::Keep).unwrap();
     let wanted = FILE.replace("timeout = 5 ", "timeout = 7 ").replace("'1GiB'", "\"512mb\"");
     assert_eq!(scratch.text(), wanted);
 }
@@ -34,12 +34,12 @@ fn new_settings_are_appended() {
     let scratch = Scratch::new(FILE);
     let live = scratch.live();
     set(&live, "requirepass", "a \"b\" \\ é");
-    live.rewrite(&UserRewrite::Keep).unwrap();
+    live.rewrite(&UserRewritePolicy::Keep).unwrap();
     let first = format!("{FILE}\n# Written by CONFIG REWRITE\nrequirepass = 'a \"b\" \\ é'\n");
     assert_eq!(scratch.text(), first);
     set(&live, "appendfsync", "everysec");
     set(&live, "protected-mode", "no");
-    live.rewrite(&UserRewrite::Keep).unwrap();
+    live.rewrite(&UserRewritePolicy::Keep).unwrap();
     let second = format!("{first}durability = \"interval:1s\"\nprotected-mode = false\n");
     assert_eq!(scratch.text(), second);
     let again = scratch.load().unwrap();
@@ -56,7 +56,7 @@ fn files_without_settings_or_without_an_end_of_line_are_fine() {
         let scratch = Scratch::new(before);
         let live = scratch.live();
         set(&live, "timeout", "1");
-        live.rewrite(&UserRewrite::Keep).unwrap();
+        live.rewrite(&UserRewritePolicy::Keep).unwrap();
         assert_eq!(scratch.text(), after);
     }
 }
@@ -67,13 +67,13 @@ fn what_did_not_change_is_left_alone() {
     let mut sources = super::from(&[("ARYAVARTH_REQUIREPASS", "hunter2")], &[("port", "7")]);
     sources.file = Some(scratch.path());
     let live = LiveConfig::new(Config::load(&sources).unwrap(), &sources);
-    live.rewrite(&UserRewrite::Keep).unwrap();
+    live.rewrite(&UserRewritePolicy::Keep).unwrap();
     assert_eq!(scratch.text(), FILE);
     set(&live, "timeout", "6");
     set(&live, "timeout", "5");
     set(&live, "tcp-keepalive", "1");
     set(&live, "tcp-keepalive", "300");
-    live.rewrite(&UserRewrite::Keep).unwrap();
+    live.rewrite(&UserRewritePolicy::Keep).unwrap();
     assert_eq!(scratch.text(), FILE);
 }
 
@@ -83,7 +83,7 @@ fn manual_edits_since_startup_are_preserved() {
     let live = scratch.live();
     set(&live, "timeout", "2");
     scratch.write(b"maxclients = 7 # new\n");
-    live.rewrite(&UserRewrite::Keep).unwrap();
+    live.rewrite(&UserRewritePolicy::Keep).unwrap();
     let wanted = "maxclients = 7 # new\n\n# Written by CONFIG REWRITE\ntimeout = 2\n";
     assert_eq!(scratch.text(), wanted);
 }
@@ -92,31 +92,31 @@ fn manual_edits_since_startup_are_preserved() {
 fn users_are_replaced_if_asked_for() {
     let scratch = Scratch::new("user = ['alice on'] # us\n");
     let live = scratch.live();
-    live.rewrite(&UserRewrite::Replace(vec!["alice on".to_owned()])).unwrap();
+    live.rewrite(&UserRewritePolicy::Replace(vec!["alice on".to_owned()])).unwrap();
     assert_eq!(scratch.text(), "user = ['alice on'] # us\n");
     let users = vec!["alice off".to_owned(), "bob on".to_owned()];
-    live.rewrite(&UserRewrite::Replace(users)).unwrap();
+    live.rewrite(&UserRewritePolicy::Replace(users)).unwrap();
     assert_eq!(scratch.text(), "user = [\"alice off\", \"bob on\"] # us\n");
 }
 
 #[test]
 fn a_list_over_several_lines_is_replaced_whole() {
     let scratch = Scratch::new("\"user\" = [ # us\n  'alice on',\n]  # end\ntimeout = 1\n");
-    scratch.live().rewrite(&UserRewrite::Replace(vec!["bob on".to_owned()])).unwrap();
+    scratch.live().rewrite(&UserRewritePolicy::Replace(vec!["bob on".to_owned()])).unwrap();
     assert_eq!(scratch.text(), "\"user\" = [\"bob on\"]  # end\ntimeout = 1\n");
 }
 
 #[test]
 fn failures_leave_the_file_as_it_was() {
     let live = LiveConfig::new(Config::default(), &ConfigSources::default());
-    let error = live.rewrite(&UserRewrite::Keep).unwrap_err();
+    let error = live.rewrite(&UserRewritePolicy::Keep).unwrap_err();
     assert_eq!(error.to_string(), "ERR The server is running without a config file");
 
     let scratch = Scratch::new("timeout = 1\n");
     let live = scratch.live();
     set(&live, "timeout", "2");
     scratch.write(b"timeout 1\n");
-    let error = live.rewrite(&UserRewrite::Keep).unwrap_err();
+    let error = live.rewrite(&UserRewritePolicy::Keep).unwrap_err();
     assert!(matches!(error, RewriteError::Syntax(_)));
     assert!(error.to_string().starts_with("ERR Rewriting config file: "), "{error}");
     assert_eq!(scratch.text(), "timeout 1\n");
@@ -125,7 +125,7 @@ fn failures_leave_the_file_as_it_was() {
     let live = gone.live();
     set(&live, "timeout", "2");
     drop(gone);
-    let error = live.rewrite(&UserRewrite::Keep).unwrap_err();
+    let error = live.rewrite(&UserRewritePolicy::Keep).unwrap_err();
     assert!(matches!(error, RewriteError::Io(_)));
 }
 
@@ -143,10 +143,10 @@ fn permissions_stay_links_are_refused_and_nothing_is_left_behind() {
         set(&live, "timeout", "2");
         live
     };
-    let error = open(&link).rewrite(&UserRewrite::Keep).unwrap_err();
+    let error = open(&link).rewrite(&UserRewritePolicy::Keep).unwrap_err();
     assert!(error.to_string().contains("link"), "{error}");
     assert_eq!(scratch.text(), "timeout = 1\n");
-    open(&scratch.path()).rewrite(&UserRewrite::Keep).unwrap();
+    open(&scratch.path()).rewrite(&UserRewritePolicy::Keep).unwrap();
     assert_eq!(scratch.text(), "timeout = 2\n");
     let mode = std::fs::metadata(scratch.path()).unwrap().permissions().mode();
     assert_eq!(mode & 0o777, 0o640);

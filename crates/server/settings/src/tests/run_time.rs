@@ -6,7 +6,7 @@ use std::time::Duration;
 use aryavarth::Durability;
 
 use super::super::{
-    ChangeRejected, Config, ConfigChanges, ConfigSources, LiveConfig, LogLevel, Mutability,
+    Config, ConfigChanges, ConfigSources, LiveConfig, LogLevel, Mutability, RejectedChangeError,
     SETTINGS, SetError, SettingOrigin, is_secret,
 };
 use super::Scratch;
@@ -103,7 +103,7 @@ fn set_changes_what_may_change() {
     assert!(!changes.has_changed(|config| config.tcp_keepalive));
     assert_eq!((changes.before.maxclients, changes.after.maxclients), (10_000, 5));
     assert_eq!(live.snapshot().maxclients, 5);
-    assert_eq!(live.snapshot().origin_of("timeout"), SettingOrigin::Client);
+    assert_eq!(live.snapshot().setting_origin("timeout"), SettingOrigin::Client);
     assert_eq!(live.hot_settings().max_clients(), 5);
     assert_eq!(live.hot_settings().idle_timeout(), Some(Duration::from_secs(7)));
 }
@@ -187,7 +187,7 @@ fn set_changes_all_or_nothing() {
 
     let decline = |changes: &ConfigChanges| {
         assert_eq!((changes.after.maxclients, changes.after.timeout.0), (5, 6));
-        Err(ChangeRejected { setting: "maxclients", why: "too few files".to_owned() })
+        Err(RejectedChangeError { setting: "maxclients", why: "too few files".to_owned() })
     };
     let declined = live.set(&[(b"timeout", b"6"), (b"MaxClients", b"5")], decline).unwrap_err();
     let text = "ERR CONFIG SET failed (possibly related to argument 'MaxClients') - too few files";

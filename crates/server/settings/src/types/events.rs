@@ -72,7 +72,7 @@ impl KeyEvents {
     }
 
     /// Returns whether events of this class are published, which also requires `K` or `E`.
-    pub fn publishes(self, class: KeyEvents) -> bool {
+    pub fn should_publish(self, class: KeyEvents) -> bool {
         self.contains(class) && self.0 & (KeyEvents::BY_KEY.0 | KeyEvents::BY_EVENT.0) != 0
     }
 }
@@ -130,9 +130,9 @@ mod tests {
     #[test]
     fn events_need_a_channel() {
         let events = |text| KeyEvents::parse(text, None).unwrap();
-        assert!(!events("A").publishes(KeyEvents::GENERIC));
-        assert!(events("KA").publishes(KeyEvents::EXPIRED));
-        assert!(!events("KA").publishes(KeyEvents::NEW));
-        assert!(events("Em").publishes(KeyEvents::MISS));
+        assert!(!events("A").should_publish(KeyEvents::GENERIC));
+        assert!(events("KA").should_publish(KeyEvents::EXPIRED));
+        assert!(!events("KA").should_publish(KeyEvents::NEW));
+        assert!(events("Em").should_publish(KeyEvents::MISS));
     }
 }

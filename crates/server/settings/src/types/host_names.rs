@@ -1,6 +1,6 @@
 //! Settings that hold a list of host names.
 
-use super::super::kind::{SettingType, TomlValue, parse_each, toml_string_array};
+use super::super::kind::{SettingType, TomlValue, parse_list, toml_string_array};
 use super::super::refusal::InvalidValue;
 use super::super::setting::Bounds;
 
@@ -19,7 +19,7 @@ impl SettingType for Vec<HostName> {
     const EXAMPLES: &'static [&'static str] = &["kv.example.org"];
 
     fn parse(text: &str, _: Option<Bounds>) -> Result<Vec<HostName>, InvalidValue> {
-        parse_each(text, |name| {
+        parse_list(text, |name| {
             let is_part =
                 |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
             match name.bytes().all(is_part) {

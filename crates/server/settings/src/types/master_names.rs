@@ -1,6 +1,6 @@
 //! The master names that clients use to look up the leader on the Sentinel port.
 
-use super::super::kind::{SettingType, TomlValue, parse_each, toml_string_array};
+use super::super::kind::{SettingType, TomlValue, parse_list, toml_string_array};
 use super::super::refusal::InvalidValue;
 use super::super::setting::Bounds;
 
@@ -28,7 +28,7 @@ impl SettingType for Vec<MasterName> {
     const SHAPE: &'static str = "1 to 16 names separated by spaces";
 
     fn parse(text: &str, _: Option<Bounds>) -> Result<Vec<MasterName>, InvalidValue> {
-        let names = parse_each(text, |name| {
+        let names = parse_list(text, |name| {
             // Reject commas and equals signs, because `INFO` uses them as separators.
             let is_part = |byte: u8| byte.is_ascii_graphic() && !matches!(byte, b',' | b'=');
             match name.len() <= MAX_LENGTH && name.bytes().all(is_part) {

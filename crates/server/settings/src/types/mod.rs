@@ -14,7 +14,7 @@ mod shutdown_flags;
 mod source;
 mod words;
 
-pub use addresses::{BindAddress, OnUnavailable};
+pub use addresses::{BindAddress, BindFailurePolicy};
 pub use events::KeyEvents;
 pub use file_names::{AofFolder, AofName, RdbName};
 pub use host_names::HostName;
@@ -23,7 +23,7 @@ pub use numbers::{Bytes, FileMode, Microseconds, Milliseconds, Seconds, SizeOrPe
 pub use output::{OutputLimit, OutputLimits};
 pub use percentiles::Percentiles;
 pub use save_points::SavePoints;
-pub use secrets::{Secret, UserLine};
+pub use secrets::{AclUserDefinition, Secret};
 pub use shutdown_flags::{ShutdownFlag, ShutdownFlags};
 pub use source::ReplicaOfAddress;
 pub use words::{

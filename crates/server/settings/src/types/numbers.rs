@@ -167,7 +167,7 @@ impl Seconds {
 impl Microseconds {
     /// Returns the duration, or `None` if the value is negative, which disables the setting.
     #[inline]
-    pub fn non_negative(self) -> Option<Duration> {
+    pub fn non_negative_duration(self) -> Option<Duration> {
         u64::try_from(self.0).ok().map(Duration::from_micros)
     }
 }

@@ -1,6 +1,6 @@
 //! The list of percentiles in `latency-tracking-info-percentiles`.
 
-use super::super::kind::{SettingType, parse_each};
+use super::super::kind::{SettingType, parse_list};
 use super::super::refusal::InvalidValue;
 use super::super::setting::Bounds;
 
@@ -19,7 +19,7 @@ impl SettingType for Percentiles {
             )),
             _ => Err(InvalidValue::other("Invalid latency-tracking-info-percentiles parameters")),
         };
-        parse_each(text, percentile).map(Percentiles)
+        parse_list(text, percentile).map(Percentiles)
     }
 
     fn show(&self) -> String {

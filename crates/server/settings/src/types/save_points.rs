@@ -19,7 +19,7 @@ impl SavePoints {
     }
 
     /// Returns whether any save point has reached both its time and its number of changes.
-    pub fn is_reached(&self, seconds: u64, changes: u64) -> bool {
+    pub fn is_save_due(&self, seconds: u64, changes: u64) -> bool {
         self.0.iter().any(|[after, least]| seconds > *after && changes >= *least)
     }
 }
@@ -51,9 +51,9 @@ mod tests {
     #[test]
     fn a_point_needs_its_time_and_its_changes() {
         let points = SavePoints::parse("60 1 10 100", None).unwrap();
-        let reached = |seconds, changes| points.is_reached(seconds, changes);
+        let reached = |seconds, changes| points.is_save_due(seconds, changes);
         assert!(reached(61, 1) && reached(11, 100));
         assert!(!reached(60, 99) && !reached(10, 100) && !reached(1000, 0));
-        assert!(!SavePoints::default().is_reached(1000, 1000));
+        assert!(!SavePoints::default().is_save_due(1000, 1000));
     }
 }

@@ -46,14 +46,14 @@ impl SettingType for Secret {
 
 /// A user's name and ACL rules, as written in the configuration.
 #[derive(Clone, PartialEq, Eq)]
-pub struct UserLine {
+pub struct AclUserDefinition {
     /// The rules, such as `alice on >secret ~app:* +@read`, without the leading `user`.
     pub line: String,
     /// Where the user was defined, for error messages.
     pub place: SettingOrigin,
 }
 
-impl fmt::Debug for UserLine {
+impl fmt::Debug for AclUserDefinition {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Show only the username, because the rules can contain passwords.
         let name = self.line.split_ascii_whitespace().next().unwrap_or_default();
@@ -61,23 +61,26 @@ impl fmt::Debug for UserLine {
     }
 }
 
-impl SettingType for Vec<UserLine> {
+impl SettingType for Vec<AclUserDefinition> {
     const SHAPE: &'static str = "list of strings, each with the rules of one user";
     const SECRECY: Secrecy = Secrecy::Secret;
 
-    fn parse(_: &str, _: Option<Bounds>) -> Result<Vec<UserLine>, InvalidValue> {
+    fn parse(_: &str, _: Option<Bounds>) -> Result<Vec<AclUserDefinition>, InvalidValue> {
         Err(InvalidValue::other("is allowed only in the file"))
     }
 
-    fn read(written: TomlValue<'_>, _: Option<Bounds>) -> Result<Vec<UserLine>, InvalidValue> {
-        let DeValue::Array(items) = written.value else { return Err(written.wrong_type()) };
+    fn read(
+        written: TomlValue<'_>,
+        _: Option<Bounds>,
+    ) -> Result<Vec<AclUserDefinition>, InvalidValue> {
+        let DeValue::Array(items) = written.value else { return Err(written.wrong_type_error()) };
         let lines = items.iter().map(|item| {
             let line =
                 TomlValue { value: item.get_ref(), ..written }.text()?.trim_ascii().to_owned();
             if line.is_empty() {
                 return Err(InvalidValue::other("a line lacks the name of the user"));
             }
-            Ok(UserLine { line, place: written.source.location_at(item.span().start) })
+            Ok(AclUserDefinition { line, place: written.source.location_at(item.span().start) })
         });
         lines.collect()
     }

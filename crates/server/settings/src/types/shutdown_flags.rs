@@ -30,10 +30,11 @@ impl ShutdownFlags {
     /// Creates a set of flags, or returns `None` if it contains both `save` and `nosave`.
     pub fn new(flags: Vec<ShutdownFlag>) -> Option<ShutdownFlags> {
         let flags = ShutdownFlags(flags);
-        (!flags.has(ShutdownFlag::Save) || !flags.has(ShutdownFlag::NoSave)).then_some(flags)
+        (!flags.contains(ShutdownFlag::Save) || !flags.contains(ShutdownFlag::NoSave))
+            .then_some(flags)
     }
 
-    pub fn has(&self, flag: ShutdownFlag) -> bool {
+    pub fn contains(&self, flag: ShutdownFlag) -> bool {
         self.0.contains(&flag)
     }
 }

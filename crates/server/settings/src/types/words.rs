@@ -1,7 +1,7 @@
 //! Setting types whose value is one of a fixed set of keywords.
 
 use super::super::declare::words;
-use super::super::kind::{SettingType, TomlValue, parse_each};
+use super::super::kind::{SettingType, TomlValue, parse_list};
 use super::super::refusal::InvalidValue;
 use super::super::setting::Bounds;
 
@@ -245,7 +245,7 @@ impl SettingType for Vec<TlsVersion> {
     const SHAPE: &'static str = "TLSv1.2, TLSv1.3, or both separated by a space";
 
     fn parse(text: &str, _: Option<Bounds>) -> Result<Vec<TlsVersion>, InvalidValue> {
-        let mut versions = parse_each(text, |word| {
+        let mut versions = parse_list(text, |word| {
             TlsVersion::from_word(word).ok_or_else(|| {
                 InvalidValue::other(format!("`{word}` is not a supported version of TLS"))
             })

@@ -10,7 +10,7 @@ use crate::examples;
 use crate::units::parse_duration;
 
 #[derive(Debug, Args)]
-pub struct Cluster {
+pub struct ClusterArgs {
     #[command(subcommand)]
     pub command: ClusterCommand,
 }
@@ -19,35 +19,35 @@ pub struct Cluster {
 pub enum ClusterCommand {
     /// Run a local trial cluster until Ctrl-C is pressed
     #[command(after_help = examples::CLUSTER_START)]
-    Start(Start),
+    Start(StartArgs),
     /// Bootstrap a new cluster from waiting nodes that share the same --join; run it once, with
     /// --addr set to any of them
-    Init(Init),
+    Init(InitArgs),
     /// Show the state of the cluster and its nodes; exit code 0 if healthy, 16 if replicas are
     /// missing, 17 if some data is unavailable
-    Status(Status),
+    Status(StatusArgs),
     /// Add a waiting node (`serve --cluster`) to the cluster at --addr
-    Add(Add),
+    Add(AddNodeArgs),
     /// Move all replicas off a node without removing it from the cluster
-    Drain(Drain),
+    Drain(DrainArgs),
     /// Cancel `drain` or `remove`, so that the node accepts replicas again
     Undrain(NodeSelection),
     /// Drain a node, then remove it from the cluster
-    Remove(Remove),
+    Remove(RemoveNodeArgs),
     /// Recover from the surviving nodes after a permanent loss of quorum; shows what may be lost,
     /// and changes nothing without --confirm
-    Recover(Recover),
+    Recover(RecoverArgs),
     /// Confirm that a stopped node has moved to another peer address, and is not a copy
-    SetAddress(SetAddress),
+    SetAddress(SetAddressArgs),
     /// Turn copies or snapshots of the directories of a cluster into a new, independent cluster;
     /// rewrites the directories in place
     #[command(after_help = examples::CLUSTER_FORK)]
-    Fork(Fork),
+    Fork(ForkArgs),
     /// Redistribute shard leaders across the nodes, and cancel manual transfers
     Rebalance,
     /// Transfer leadership to a node
     #[command(allow_missing_positional = true)]
-    Transfer(Transfer),
+    Transfer(TransferLeaderArgs),
     /// Set the number of copies of the data
     ReplicationFactor(ReplicationFactorArgs),
     /// Permanently convert a replicated server into a sharded cluster
@@ -58,9 +58,9 @@ pub enum ClusterCommand {
 }
 
 #[derive(Debug, Args)]
-pub struct Start {
+pub struct StartArgs {
     /// Number of nodes; nodes created by an earlier run are also started
-    #[arg(long, default_value = "3", value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(Start::MAX_NODES)))]
+    #[arg(long, default_value = "3", value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(StartArgs::MAX_NODES)))]
     pub nodes: u16,
     /// Number of shards in a new cluster [default: two for three nodes, or more if needed to give
     /// every node a shard]
@@ -76,7 +76,7 @@ pub struct Start {
 }
 
 #[derive(Debug, Args)]
-pub struct Init {
+pub struct InitArgs {
     /// Fixed number of shards [default: begins with one, and adds shards as nodes join]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=1024))]
     pub shards: Option<u16>,
@@ -89,14 +89,14 @@ pub struct Init {
 }
 
 #[derive(Debug, Args)]
-pub struct Status {
+pub struct StatusArgs {
     /// Update the output every second until Ctrl-C
     #[arg(long)]
     pub watch: bool,
 }
 
 #[derive(Debug, Args)]
-pub struct Add {
+pub struct AddNodeArgs {
     /// Client address of the waiting node
     #[arg(value_name = "HOST:PORT")]
     pub node: String,
@@ -115,7 +115,7 @@ pub struct NodeSelection {
 }
 
 #[derive(Debug, Args)]
-pub struct Drain {
+pub struct DrainArgs {
     #[command(flatten)]
     pub chosen: NodeSelection,
     /// Proceed even if too few nodes would remain for the current number of replicas
@@ -124,7 +124,7 @@ pub struct Drain {
 }
 
 #[derive(Debug, Args)]
-pub struct Remove {
+pub struct RemoveNodeArgs {
     #[command(flatten)]
     pub chosen: NodeSelection,
     /// Proceed even if too few nodes would remain for the current number of replicas
@@ -136,14 +136,14 @@ pub struct Remove {
 }
 
 #[derive(Debug, Args)]
-pub struct Recover {
+pub struct RecoverArgs {
     /// Execute the recovery plan that was shown with this confirmation code
     #[arg(long, value_name = "CODE")]
     pub confirm: Option<String>,
 }
 
 #[derive(Debug, Args)]
-pub struct SetAddress {
+pub struct SetAddressArgs {
     /// Node id, as shown by `cluster status`
     pub node: u64,
     /// The node's new peer address, matching its --peer-addr
@@ -152,7 +152,7 @@ pub struct SetAddress {
 }
 
 #[derive(Debug, Args)]
-pub struct Fork {
+pub struct ForkArgs {
     /// All the copied directories, none of which may be in use by a server. One copy is enough for
     /// a replicated server
     #[arg(required = true, value_name = "DIRECTORY")]
@@ -160,7 +160,7 @@ pub struct Fork {
 }
 
 #[derive(Debug, Args)]
-pub struct Transfer {
+pub struct TransferLeaderArgs {
     /// In a sharded cluster, the shard number, or `all` for every shard that has a replica on the
     /// node
     #[arg(default_value = "all")]
@@ -176,13 +176,13 @@ pub struct ReplicationFactorArgs {
     pub factor: String,
 }
 
-impl Start {
+impl StartArgs {
     /// Maximum number of nodes on one machine.
     pub const MAX_NODES: u16 = 16;
 
     /// Returns the data directory of node `number` under the parent directory `all`. Nodes are
     /// numbered from 1.
-    pub fn directory(&self, all: &std::path::Path, number: u16) -> PathBuf {
+    pub fn node_directory(&self, all: &std::path::Path, number: u16) -> PathBuf {
         all.join(format!("node-{number}"))
     }
 }

@@ -9,7 +9,7 @@ use super::KeyEncoding;
 use crate::failure::Result;
 
 #[derive(Debug, Args)]
-pub struct Keyspaces {
+pub struct KeyspacesArgs {
     /// Action to perform; if omitted, the keyspaces are listed
     #[command(subcommand)]
     pub command: Option<KeyspacesCommand>,

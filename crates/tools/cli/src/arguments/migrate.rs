@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 
 #[derive(Debug, Args)]
 #[command(subcommand_negates_reqs = true)]
-pub struct Migrate {
+pub struct MigrateArgs {
     #[command(subcommand)]
     pub command: Option<MigrateCommand>,
     /// Redis or Valkey server to migrate from, or one of its Sentinels or cluster nodes:
@@ -37,11 +37,11 @@ pub struct Migrate {
 pub enum MigrateCommand {
     /// Stop writes on the old server, wait for replication to catch up, and make the new server
     /// writable
-    Finish(Finish),
+    Finish(FinishMigrationArgs),
 }
 
 #[derive(Debug, Args)]
-pub struct Finish {
+pub struct FinishMigrationArgs {
     /// URL of the old server, needed if it requires a user or TLS [default: the address that the
     /// new server replicates from]
     #[arg(value_name = "URL")]

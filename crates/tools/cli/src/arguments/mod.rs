@@ -31,12 +31,13 @@ use crate::units::{parse_durability, parse_duration, parse_size};
 
 pub use changes::ChangesArgs;
 pub use cluster::{
-    Add, Cluster, ClusterCommand, Drain, Fork, Init, NodeSelection, Recover, Remove,
-    ReplicationFactorArgs, SetAddress, Start, Status, Transfer,
+    AddNodeArgs, ClusterArgs, ClusterCommand, DrainArgs, ForkArgs, InitArgs, NodeSelection,
+    RecoverArgs, RemoveNodeArgs, ReplicationFactorArgs, SetAddressArgs, StartArgs, StatusArgs,
+    TransferLeaderArgs,
 };
-pub use keyspaces::{KeyRangeArgs, Keyspaces, KeyspacesCommand};
-pub use migrate::{Finish, Migrate, MigrateCommand};
-pub use repl::{Repeat, ReplArgs};
+pub use keyspaces::{KeyRangeArgs, KeyspacesArgs, KeyspacesCommand};
+pub use migrate::{FinishMigrationArgs, MigrateArgs, MigrateCommand};
+pub use repl::{RepeatCount, ReplArgs};
 pub use server::ConnectionArgs;
 
 /// The `--help` heading under which the global options are listed.
@@ -105,7 +106,7 @@ impl Arguments {
     /// returned as errors.
     pub fn parse_command_line(words: &[OsString]) -> std::result::Result<Arguments, clap::Error> {
         let mut command = Arguments::command();
-        let matches = usage_hints::find_matches(&mut command, words)?;
+        let matches = usage_hints::parse_with_hints(&mut command, words)?;
         let mut arguments = Arguments::from_arg_matches(&matches)?;
         arguments.is_dir_default = matches.value_source("dir") == Some(ValueSource::DefaultValue);
         let is_typed = |id| matches.value_source(id) == Some(ValueSource::CommandLine);
@@ -131,7 +132,7 @@ impl Arguments {
             (true, false) => arguments.server.addr = None,
             (false, _) => {}
         }
-        if let Command::Migrate(Migrate { to: Some(to), .. }) = &arguments.command {
+        if let Command::Migrate(MigrateArgs { to: Some(to), .. }) = &arguments.command {
             arguments.server.addr = Some(to.clone());
         }
         if let Command::Cli(cli) = &arguments.command {
@@ -170,22 +171,22 @@ impl Arguments {
 pub enum Command {
     /// Write a value to a key
     #[command(alias = "SET", after_help = examples::SET)]
-    Set(Set),
+    Set(SetArgs),
     /// Print the value of a key
     #[command(alias = "GET", after_help = examples::GET)]
-    Get(Get),
+    Get(GetArgs),
     /// Remove keys
     #[command(visible_aliases = ["remove", "del"], aliases = ["DEL", "delete", "unlink"], after_help = examples::RM)]
-    Rm(Rm),
+    Rm(RmArgs),
     /// Print all keys (sorted only if the keyspace is ordered)
     #[command(aliases = ["ls", "scan"], after_help = examples::LIST)]
-    List(List),
+    List(ListArgs),
     /// Print the number of keys
     #[command(alias = "dbsize", after_help = examples::COUNT)]
-    Count(Count),
+    Count(CountArgs),
     /// List, create or drop keyspaces: separate sets of keys in one store
     #[command(after_help = examples::KEYSPACES)]
-    Keyspaces(Keyspaces),
+    Keyspaces(KeyspacesArgs),
     /// Print storage sizes and other statistics
     #[command(alias = "info", after_help = examples::STATS)]
     Stats,
@@ -194,25 +195,25 @@ pub enum Command {
     Verify,
     /// Reclaim the disk space used by overwritten values and deleted keys
     #[command(after_help = examples::COMPACT)]
-    Compact(Compact),
+    Compact(CompactArgs),
     /// Back up a directory, a server or a cluster
     #[command(after_help = examples::BACKUP)]
-    Backup(Backup),
+    Backup(BackupArgs),
     /// Restore a backup to a new directory, or to a running server or cluster
     #[command(after_help = examples::RESTORE)]
-    Restore(Restore),
+    Restore(RestoreArgs),
     /// List and verify backups
     #[command(after_help = examples::BACKUPS)]
-    Backups(Backups),
+    Backups(ListBackupsArgs),
     /// Import records from a file or a Redis server
     #[command(after_help = examples::IMPORT)]
-    Import(Import),
+    Import(ImportArgs),
     /// Write all records to a file, in the order in which they were stored
     #[command(after_help = examples::EXPORT)]
-    Export(Export),
+    Export(ExportArgs),
     /// Take over from a running Redis without downtime
     #[command(after_help = examples::MIGRATE)]
-    Migrate(Migrate),
+    Migrate(MigrateArgs),
     /// Print a server's change stream and follow new changes
     #[command(after_help = examples::CHANGES)]
     Changes(ChangesArgs),
@@ -221,15 +222,15 @@ pub enum Command {
     Cli(ReplArgs),
     /// Print the log, one JSON object per record
     #[command(after_help = examples::LOG)]
-    Log(Log),
+    Log(LogArgs),
     /// Run a server for Redis clients
     #[command(alias = "server")]
     Serve(ServerArguments),
     /// Run, inspect or change a cluster
-    Cluster(Cluster),
+    Cluster(ClusterArgs),
     /// Print a completion script for a shell
     #[command(after_help = examples::COMPLETIONS)]
-    Completions(Completions),
+    Completions(CompletionsArgs),
 }
 
 impl Command {
@@ -310,7 +311,7 @@ impl KeyEncoding {
 }
 
 #[derive(Debug, Args)]
-pub struct Set {
+pub struct SetArgs {
     /// Key to write
     #[arg(allow_negative_numbers = true)]
     pub key: OsString,
@@ -334,7 +335,7 @@ pub struct Set {
 }
 
 #[derive(Debug, Args)]
-pub struct Get {
+pub struct GetArgs {
     /// Key to read
     #[arg(allow_negative_numbers = true)]
     pub key: OsString,
@@ -349,7 +350,7 @@ pub struct Get {
 }
 
 #[derive(Debug, Args)]
-pub struct Rm {
+pub struct RmArgs {
     /// Keys to remove; a missing key does not prevent removal of the others
     #[arg(required = true, allow_negative_numbers = true)]
     pub keys: Vec<OsString>,
@@ -358,7 +359,7 @@ pub struct Rm {
 }
 
 #[derive(Debug, Args)]
-pub struct List {
+pub struct ListArgs {
     /// List only keys that begin with this prefix
     #[arg(long, conflicts_with_all = ["from", "to"])]
     pub prefix: Option<OsString>,
@@ -379,7 +380,7 @@ pub struct List {
 }
 
 #[derive(Debug, Args)]
-pub struct Count {
+pub struct CountArgs {
     /// Count only keys that begin with this prefix
     #[arg(long, conflicts_with_all = ["from", "to"])]
     pub prefix: Option<OsString>,
@@ -390,7 +391,7 @@ pub struct Count {
 }
 
 #[derive(Debug, Args)]
-pub struct Compact {
+pub struct CompactArgs {
     /// Read and write at most this many bytes per second, such as 64MiB; at least 64KiB [default:
     /// no limit]
     #[arg(long, value_name = "SIZE", value_parser = parse_budget)]
@@ -398,7 +399,7 @@ pub struct Compact {
 }
 
 #[derive(Debug, Args)]
-pub struct Backup {
+pub struct BackupArgs {
     /// A new or empty directory, or an unused prefix in object storage: s3://BUCKET/PREFIX
     #[arg(value_name = "TARGET")]
     pub to: PathBuf,
@@ -409,7 +410,7 @@ pub struct Backup {
 }
 
 #[derive(Debug, Args)]
-pub struct Restore {
+pub struct RestoreArgs {
     /// Backup to restore: a location written by `backup` or BGSAVE TO, or a server's `backup-to`
     /// URL
     #[arg(value_name = "SOURCE")]
@@ -433,7 +434,7 @@ pub struct Restore {
 }
 
 #[derive(Debug, Args)]
-pub struct Backups {
+pub struct ListBackupsArgs {
     /// A location written by `backup`, or a server's `backup-to` URL
     pub source: PathBuf,
     /// List the backups without reading them or verifying their checksums
@@ -442,7 +443,7 @@ pub struct Backups {
 }
 
 #[derive(Debug, Args)]
-pub struct Import {
+pub struct ImportArgs {
     /// File to import, which may be a Redis or Valkey RDB file (dump.rdb); - for standard input
     #[arg(required_unless_present = "from", conflicts_with = "from")]
     pub file: Option<FileArg>,
@@ -483,7 +484,7 @@ pub struct Import {
 }
 
 #[derive(Debug, Args)]
-pub struct Export {
+pub struct ExportArgs {
     /// File to write, or - for standard output
     pub file: FileArg,
     /// File format [default: inferred from the file name: jsonl for .jsonl, .ndjson, .json and -;
@@ -505,7 +506,7 @@ pub struct Export {
 }
 
 #[derive(Debug, Args)]
-pub struct Log {
+pub struct LogArgs {
     /// Also print the position and the bytes of each record
     #[arg(long)]
     pub physical: bool,
@@ -515,7 +516,7 @@ pub struct Log {
 }
 
 #[derive(Debug, Args)]
-pub struct Completions {
+pub struct CompletionsArgs {
     /// Shell to generate completions for
     pub shell: clap_complete::Shell,
 }

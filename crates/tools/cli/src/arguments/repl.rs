@@ -35,11 +35,11 @@ pub struct ReplArgs {
         long,
         value_name = "N",
         default_value = "1",
-        value_parser = Repeat::parse,
+        value_parser = RepeatCount::parse,
         allow_negative_numbers = true,
         requires = "command"
     )]
-    pub repeat: Repeat,
+    pub repeat: RepeatCount,
     /// Wait this long between repetitions; a number without a unit is in seconds
     #[arg(short, long, value_name = "TIME", value_parser = parse_interval, requires = "work")]
     pub interval: Option<Duration>,
@@ -72,17 +72,17 @@ fn parse_interval(text: &str) -> Result<Duration, String> {
 
 /// The number of times that a command is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Repeat {
+pub enum RepeatCount {
     Times(u64),
     /// Repeat the command until the process is interrupted.
     Forever,
 }
 
-impl Repeat {
-    fn parse(text: &str) -> std::result::Result<Repeat, String> {
+impl RepeatCount {
+    fn parse(text: &str) -> std::result::Result<RepeatCount, String> {
         match (text, text.parse()) {
-            ("forever" | "-1", _) => Ok(Repeat::Forever),
-            (_, Ok(times)) if times > 0 => Ok(Repeat::Times(times)),
+            ("forever" | "-1", _) => Ok(RepeatCount::Forever),
+            (_, Ok(times)) if times > 0 => Ok(RepeatCount::Times(times)),
             _ => Err("write a positive number, or `forever`".to_owned()),
         }
     }

@@ -19,7 +19,7 @@ const CONNECTION_OPTIONS: &str = "--addr --host --port --socket --db --user --pa
 
 /// Parses the arguments with clap, rejecting duplicate server addresses and adding hints for
 /// `redis-cli` users to any error.
-pub fn find_matches(command: &mut Command, words: &[OsString]) -> Result<ArgMatches, Error> {
+pub fn parse_with_hints(command: &mut Command, words: &[OsString]) -> Result<ArgMatches, Error> {
     let mut error = match command.try_get_matches_from_mut(words) {
         Ok(_) if count_addresses(words)? > 1 => {
             let message = "name the server once: each of --addr, -p, -u and `migrate --to` is a \

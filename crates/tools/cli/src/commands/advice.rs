@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use aryavarth_client::Address;
 
-use super::{Context, Location};
+use super::{Context, StoreLocation};
 use crate::command_line::CommandLine;
 use crate::exit::Exit;
 use crate::failure::{Failure, OutputStyle, warn};
@@ -21,8 +21,8 @@ impl Context {
     /// Starts a suggested command line that addresses the same store as the current command.
     pub fn command_line(&self) -> CommandLine {
         match &self.location {
-            Location::Directory(directory) => CommandLine::in_directory(directory),
-            Location::Server(endpoint) => endpoint.command_line(),
+            StoreLocation::Directory(directory) => CommandLine::in_directory(directory),
+            StoreLocation::Server(endpoint) => endpoint.command_line(),
         }
     }
 
@@ -34,8 +34,8 @@ impl Context {
                 let advice = "use a directory made by `backup`";
                 return failure.with_default_hint_for(Exit::NoStore, advice);
             }
-            (Location::Server(_), _) | (_, "backups" | "cluster") => return failure,
-            (Location::Directory(directory), _) => directory,
+            (StoreLocation::Server(_), _) | (_, "backups" | "cluster") => return failure,
+            (StoreLocation::Directory(directory), _) => directory,
         };
         if failure.has_exit_code(Exit::NoStore) {
             return match logical_backup::reject_backup_directory(directory) {
@@ -57,8 +57,8 @@ impl Context {
 
     /// Warns that a directory is being used although a server is listening at the default address.
     /// A user who specified neither may have meant the server.
-    pub fn warn_of_local_server(&self, style: OutputStyle) {
-        let Location::Directory(directory) = &self.location else { return };
+    pub fn warn_if_local_server_running(&self, style: OutputStyle) {
+        let StoreLocation::Directory(directory) = &self.location else { return };
         if self.needs_directory() {
             return;
         }
@@ -80,7 +80,7 @@ impl Context {
 
     /// Builds the error for a command that needs direct access to the store's files but was given a
     /// server address.
-    pub fn needs_files_error(&self, endpoint: &Endpoint) -> Failure {
+    pub fn local_store_required_error(&self, endpoint: &Endpoint) -> Failure {
         let command = self.command;
         let address = &endpoint.address;
         let message = format!(

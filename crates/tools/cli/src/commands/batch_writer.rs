@@ -18,16 +18,16 @@
 use std::num::NonZeroUsize;
 
 use aryavarth::limits::{MAX_KEY_LENGTH, MAX_VALUE_LENGTH};
-use aryavarth_types::catalog::{CatalogEntry, IfExists};
+use aryavarth_types::catalog::{CatalogEntry, ConflictPolicy};
 use serde_json::json;
 
 use super::unreadable::SKIP_UNREADABLE_HINT;
-use crate::arguments::Import;
+use crate::arguments::ImportArgs;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::formats::Operation;
 use crate::output::Output;
-use crate::store::{AddEntryOutcome, Batch, BatchOutcome, Ingest, RejectedRecord};
+use crate::store::{AddEntryOutcome, Batch, BatchOutcome, IngestTarget, RejectedRecord};
 
 /// A batch is submitted once its keys and values total this many bytes.
 const BATCH_BYTES: u64 = 4 << 20;
@@ -43,7 +43,7 @@ pub enum AcknowledgeMode {
 
 impl AcknowledgeMode {
     /// Returns the mode selected by the `--acknowledge` flag.
-    pub fn from_arguments(arguments: &Import) -> AcknowledgeMode {
+    pub fn from_arguments(arguments: &ImportArgs) -> AcknowledgeMode {
         if arguments.acknowledge { AcknowledgeMode::EachBatch } else { AcknowledgeMode::Nothing }
     }
 }
@@ -59,7 +59,7 @@ pub enum OnRejectedRecord {
 
 /// Writes records to a store in batches.
 pub struct BatchWriter<'a> {
-    ingest: Ingest,
+    ingest: IngestTarget,
     output: &'a mut Output,
     acknowledge: AcknowledgeMode,
     batch_length: usize,
@@ -84,7 +84,7 @@ impl<'a> BatchWriter<'a> {
     /// Creates a writer that submits up to `batch` records at a time and prints any
     /// acknowledgements to `output`.
     pub fn new(
-        ingest: Ingest,
+        ingest: IngestTarget,
         batch: NonZeroUsize,
         acknowledge: AcknowledgeMode,
         output: &'a mut Output,
@@ -113,14 +113,14 @@ impl<'a> BatchWriter<'a> {
     }
 
     /// Waits for all earlier writes to be stored, then adds a function library or index definition.
-    pub fn add_entry(
+    pub fn add_catalog_entry(
         &mut self,
         entry: &CatalogEntry,
-        if_exists: IfExists,
+        if_exists: ConflictPolicy,
     ) -> Result<AddEntryOutcome> {
         self.submit()?;
         self.await_commits()?;
-        self.ingest.add_entry(entry, if_exists)
+        self.ingest.add_catalog_entry(entry, if_exists)
     }
 
     /// Adds a write to the current batch. A large value is given a batch of its own.
@@ -134,7 +134,7 @@ impl<'a> BatchWriter<'a> {
 
     /// Returns whether the current batch has reached its record or byte limit.
     pub fn is_full(&self) -> bool {
-        self.batch.len() >= self.batch_length || self.batch.bytes() >= BATCH_BYTES
+        self.batch.len() >= self.batch_length || self.batch.size_bytes() >= BATCH_BYTES
     }
 
     /// Submits the current batch, and blocks while too much data is in flight. A returned error may
@@ -143,7 +143,7 @@ impl<'a> BatchWriter<'a> {
         if !self.batch.is_empty() {
             let batch = std::mem::take(&mut self.batch);
             self.in_flight += 1;
-            self.in_flight_bytes += batch.bytes();
+            self.in_flight_bytes += batch.size_bytes();
             self.ingest.submit(batch);
         }
         while let Some(outcome) = self.ingest.poll() {

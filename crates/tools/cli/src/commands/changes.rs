@@ -16,13 +16,13 @@ use std::time::Duration;
 use aryavarth_resp::{Command, Value, cmd};
 use serde::Serialize;
 
-use super::{Context, Location, cluster};
+use super::{Context, StoreLocation, cluster};
 use crate::arguments::ChangesArgs;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result, warn};
 use crate::json_encoding::{text_or_base64, to_base64};
 use crate::output::{Output, OutputStyle};
-use crate::remote::{CommandEffect, Endpoint, ServerConnection, unexpected_reply_error};
+use crate::remote::{CommandAccess, Endpoint, ServerConnection, unexpected_reply_error};
 use crate::repl::words;
 
 /// Delay after polling all shards, and before reconnecting.
@@ -68,7 +68,7 @@ struct Line<'l> {
 }
 
 pub fn run(arguments: &ChangesArgs, context: &Context, output: &mut Output) -> Result<()> {
-    let Location::Server(endpoint) = context.location() else { return Ok(()) };
+    let StoreLocation::Server(endpoint) = context.location() else { return Ok(()) };
     let mut link = endpoint.connect()?;
     // If the user is not permitted to run `INFO`, assume that the server is unsharded. If that is
     // wrong, the server will reject `CHANGES`.
@@ -184,7 +184,7 @@ impl Consumer<'_> {
         };
         let request =
             if self.is_sharded { request.arg("SHARD").number_arg(shard.into()) } else { request };
-        let page = link.query(&request, CommandEffect::Reads)?;
+        let page = link.query(&request, CommandAccess::Reads)?;
         match text(&page, "position") {
             "" => Err(unexpected_reply_error("CHANGES", &page, link.name())),
             _ => Ok(page),
@@ -205,7 +205,7 @@ impl Consumer<'_> {
                 let is_plain = |byte: &u8| byte.is_ascii_graphic() && !b"\"'\\".contains(byte);
                 match !word.is_empty() && word.iter().all(is_plain) {
                     true => line.push_str(&String::from_utf8_lossy(word)),
-                    false => words::quote(word, &mut line),
+                    false => words::append_quoted(word, &mut line),
                 }
                 line.push(' ');
             }

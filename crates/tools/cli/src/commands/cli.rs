@@ -4,21 +4,21 @@
 use std::ffi::OsString;
 use std::io::{self, IsTerminal};
 
-use super::{Context, Location};
+use super::{Context, StoreLocation};
 use crate::arguments::ReplArgs;
 use crate::failure::Result;
 use crate::files::{FileArg, InputFile};
 use crate::output::{Output, OutputStyle};
-use crate::remote::{Dialect, Endpoint, Protocol};
-use crate::repl::{BatchRunner, OnError, OnMoved, Printer, ReplyFormat, Session, prompt};
+use crate::remote::{CliFlavor, Endpoint, Protocol};
+use crate::repl::{BatchRunner, OnError, Printer, RedirectPolicy, ReplyFormat, Session, prompt};
 
 /// Runs `cli`. In non-interactive mode, fails with [`Exit::NotFound`](crate::exit::Exit::NotFound)
 /// if any reply was an error.
 pub fn run(arguments: &ReplArgs, context: &Context, output: &mut Output) -> Result<()> {
     match context.location() {
-        Location::Server(endpoint) => at_server(arguments, endpoint, output),
+        StoreLocation::Server(endpoint) => at_server(arguments, endpoint, output),
         // Not reached in practice, because `cli` defaults to the address of a local server.
-        Location::Directory(_) => context.directory().map(drop),
+        StoreLocation::Directory(_) => context.directory().map(drop),
     }
 }
 
@@ -40,8 +40,8 @@ fn at_server(arguments: &ReplArgs, endpoint: &Endpoint, output: &mut Output) -> 
         return prompt::run(&endpoint, form, output);
     }
     let mut batch = BatchRunner {
-        session: Session::new(endpoint, OnMoved::Follow, Some(timeout)),
-        printer: Printer::new(output, form, Dialect::Aryavarth, on_error),
+        session: Session::new(endpoint, RedirectPolicy::Follow, Some(timeout)),
+        printer: Printer::new(output, form, CliFlavor::Aryavarth, on_error),
         interval: arguments.interval.unwrap_or_default(),
     };
     if words.is_empty() {
@@ -51,7 +51,7 @@ fn at_server(arguments: &ReplArgs, endpoint: &Endpoint, output: &mut Output) -> 
         if arguments.stdin_argument {
             words.push(InputFile::open(&FileArg::Standard)?.read_value()?);
         }
-        batch.repeat(&words, arguments.repeat)?;
+        batch.run_repeatedly(&words, arguments.repeat)?;
     }
     batch.printer.exit_status()
 }

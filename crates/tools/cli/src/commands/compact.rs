@@ -9,7 +9,7 @@ use indicatif::HumanBytes;
 use serde_json::json;
 
 use super::Context;
-use crate::arguments::Compact;
+use crate::arguments::CompactArgs;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::output::{Output, pluralize};
@@ -17,7 +17,7 @@ use crate::progress::{Progress, Unit};
 
 /// Runs `compact`. If any segments are corrupt, compacts the rest and then fails with
 /// [`Exit::Corrupt`].
-pub fn run(arguments: &Compact, context: &Context, output: &mut Output) -> Result<()> {
+pub fn run(arguments: &CompactArgs, context: &Context, output: &mut Output) -> Result<()> {
     let budget = arguments.budget.unwrap_or(u64::MAX);
     let options = context.read_options().create(Create::Never).compaction_budget(budget);
     let store = KvStore::open_with(context.directory()?, options)?;

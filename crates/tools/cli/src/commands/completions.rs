@@ -3,11 +3,11 @@
 use clap::CommandFactory;
 use clap_complete::Shell;
 
-use crate::arguments::{Arguments, Completions};
+use crate::arguments::{Arguments, CompletionsArgs};
 use crate::failure::Result;
 use crate::output::Output;
 
-pub fn run(arguments: &Completions, output: &mut Output) -> Result<()> {
+pub fn run(arguments: &CompletionsArgs, output: &mut Output) -> Result<()> {
     let mut script = Vec::new();
     let mut command = Arguments::command();
     clap_complete::generate(arguments.shell, &mut command, "aryavarth", &mut script);

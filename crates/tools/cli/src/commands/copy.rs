@@ -29,15 +29,15 @@ use serde_json::json;
 use super::batch_writer::{AcknowledgeMode, BatchWriter, OnRejectedRecord, OversizedRecord};
 use super::definitions::DefinitionImporter;
 use super::skipped::SkipReport;
-use super::{Context, Location, address};
-use crate::arguments::Import;
+use super::{Context, StoreLocation, parse_address_option};
+use crate::arguments::ImportArgs;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result, warn};
 use crate::formats::Operation;
 use crate::output::{Output, OutputStyle, pluralize};
 use crate::progress::{Progress, Unit};
 use crate::remote::{
-    ChangeTracker, CommandEffect, Endpoint, ExpiryCommand, FetchedKey, KeyFilter, KeyScanner,
+    ChangeTracker, CommandAccess, Endpoint, ExpiryCommand, FetchedKey, KeyFilter, KeyScanner,
     SeenKeys, ServerConnection, ServerKind, catalog, database_size, databases, for_each_leader,
     search_indexes, visit_records,
 };
@@ -58,14 +58,19 @@ const PAGES_PER_POLL: usize = 16;
 /// Fails with [`Exit::Unreachable`] if the connection to the source breaks, in which case the keys
 /// copied so far remain. Fails with [`Exit::OutcomeUnknown`] if the target is missing some of the
 /// source's writes.
-pub fn run(url: &str, arguments: &Import, context: &Context, output: &mut Output) -> Result<()> {
+pub fn run(
+    url: &str,
+    arguments: &ImportArgs,
+    context: &Context,
+    output: &mut Output,
+) -> Result<()> {
     let endpoint = source(url, arguments, context, output.style())?;
     let name = endpoint.address.to_string();
-    let mut link = endpoint.connect().map_err(|failure| failure.prefixed("--from"))?;
+    let mut link = endpoint.connect().map_err(|failure| failure.with_prefix("--from"))?;
     let mut source = Source::watch(&mut link, arguments)?;
     let selected = match context.location() {
-        Location::Server(endpoint) => endpoint.address.database.unwrap_or(0),
-        Location::Directory(_) => 0,
+        StoreLocation::Server(endpoint) => endpoint.address.database.unwrap_or(0),
+        StoreLocation::Directory(_) => 0,
     };
     let ingest = context.open_for_ingest()?;
     let style = output.style();
@@ -94,7 +99,7 @@ pub fn run(url: &str, arguments: &Import, context: &Context, output: &mut Output
         0 => failure,
         _ => {
             let part = pluralize(copied, "key");
-            failure.after_partial_progress(&format!(
+            failure.with_partial_progress(&format!(
                 "copying {part} (it is safe to run the command again)"
             ))
         }
@@ -114,7 +119,7 @@ pub fn run(url: &str, arguments: &Import, context: &Context, output: &mut Output
 
 fn source(
     url: &str,
-    arguments: &Import,
+    arguments: &ImportArgs,
     context: &Context,
     style: OutputStyle,
 ) -> Result<Endpoint> {
@@ -123,11 +128,11 @@ fn source(
         let message = "--from takes PORT, HOST:PORT, or a URL such as redis://host:6379";
         return Err(Failure::new(Exit::Usage, message));
     }
-    let mut address = address("--from", url, style)?;
+    let mut address = parse_address_option("--from", url, style)?;
     if let Some(database) = arguments.db {
         address.database = Some(database);
     }
-    Endpoint::from_url(context.server(), address)
+    Endpoint::from_url(context.connection_args(), address)
 }
 
 /// The data selected for copying from the source server, and the changes observed in it.
@@ -151,7 +156,7 @@ struct Source {
 }
 
 impl Source {
-    fn watch(link: &mut ServerConnection, arguments: &Import) -> Result<Source> {
+    fn watch(link: &mut ServerConnection, arguments: &ImportArgs) -> Result<Source> {
         // Start tracking changes before reading any data, so that none is missed.
         let changes = ChangeTracker::watch(link)?;
         let chosen = link.endpoint().address.database;
@@ -183,19 +188,19 @@ impl Source {
 
     /// Fails if clients have written to the source since the changed keys were last copied.
     fn check_no_new_writes(&mut self, name: &str) -> Result<()> {
-        self.changes.collect()?;
-        self.changes.check_leaders()?;
-        self.changes.check_statistics().map_err(hinted)?;
+        self.changes.receive_notifications()?;
+        self.changes.check_leaders_unchanged()?;
+        self.changes.check_no_untracked_writes().map_err(hinted)?;
         let mut present = 0;
         let mut gone = 0;
         for node in 0..self.changes.nodes.len() {
             let mut keys = self.take_changed(node);
             for database in self.selections() {
-                let link = self.changes.nodes[node].reader()?;
+                let link = self.changes.nodes[node].read_connection()?;
                 database.map_or(Ok(()), |database| link.select(database))?;
                 let mut missing = Vec::new();
                 for key in keys {
-                    let exists = link.query(&cmd("EXISTS").arg(&key), CommandEffect::Reads)?;
+                    let exists = link.query(&cmd("EXISTS").arg(&key), CommandAccess::Reads)?;
                     if exists == Value::Integer(0) {
                         missing.push(key);
                     } else {
@@ -204,7 +209,7 @@ impl Source {
                 }
                 keys = missing;
             }
-            keys.retain(|key| self.copied.as_mut().is_none_or(|copied| copied.forget(key)));
+            keys.retain(|key| self.copied.as_mut().is_none_or(|copied| copied.remove(key)));
             gone += keys.len() as u64;
         }
         // If no write has occurred, the notification must be about a key of the same name that
@@ -280,7 +285,7 @@ impl Copy<'_, '_> {
             if self.source.databases.len() > 1 {
                 self.source.writes = self.source.changes.write_command_count()?;
             }
-            self.source.changes.collect()?;
+            self.source.changes.receive_notifications()?;
             if !self.copy_new_databases(link)? && self.copy_changes()? == 0 {
                 return Ok(());
             }
@@ -315,7 +320,7 @@ impl Copy<'_, '_> {
             }
             let mut pages = KeyScanner::start(KeyFilter { pattern: self.source.pattern.clone() });
             let mut number = 0_usize;
-            while let Some(keys) = pages.next(link)? {
+            while let Some(keys) = pages.next_page(link)? {
                 visit_records(link, keys, Some(self.source.times), &mut |item| {
                     seen += 1;
                     self.store(item)?;
@@ -324,7 +329,7 @@ impl Copy<'_, '_> {
                 })?;
                 number += 1;
                 if number.is_multiple_of(PAGES_PER_POLL) {
-                    self.source.changes.collect()?;
+                    self.source.changes.receive_notifications()?;
                 }
                 if self.source.changes.has_large_backlog() {
                     self.copy_changes()?;
@@ -342,7 +347,7 @@ impl Copy<'_, '_> {
                     copied.insert(&key);
                 }
                 let set = Operation::Set { key, value, tag, expires_at };
-                self.skipped.store(set, self.filler)?;
+                self.skipped.store_or_skip(set, self.filler)?;
             }
             FetchedKey::Unreadable { kind, .. } => {
                 *self.skipped.types.entry(kind).or_default() += 1
@@ -379,7 +384,7 @@ impl Copy<'_, '_> {
                 continue;
             }
             let before = self.rewritten;
-            let mut link = self.source.changes.nodes[node].take_reader()?;
+            let mut link = self.source.changes.nodes[node].take_read_connection()?;
             for database in self.source.selections() {
                 self.select(&mut link, database)?;
                 for page in keys.chunks(PAGE) {
@@ -391,7 +396,7 @@ impl Copy<'_, '_> {
                     )?;
                 }
             }
-            self.source.changes.nodes[node].return_reader(link);
+            self.source.changes.nodes[node].restore_read_connection(link);
             self.changed += (self.rewritten - before).min(keys.len() as u64);
         }
         Ok(self.rewritten - begun)
@@ -411,13 +416,13 @@ impl Copy<'_, '_> {
             }
             FetchedKey::Vanished(key) => key.clone(),
         };
-        let is_foreign = self.source.copied.as_mut().is_some_and(|copied| !copied.forget(&key));
+        let is_foreign = self.source.copied.as_mut().is_some_and(|copied| !copied.remove(&key));
         let remove = Operation::Remove { key };
         if is_foreign || OversizedRecord::check(&remove).is_some() {
             return Ok(());
         }
         self.rewritten += 1;
-        self.skipped.store(remove, self.filler)
+        self.skipped.store_or_skip(remove, self.filler)
     }
 
     /// Records the search indexes of a Redis source as skipped. The indexes of an Aryavarth source
@@ -442,7 +447,7 @@ impl Copy<'_, '_> {
         copied: &mut Vec<CatalogEntry>,
     ) -> Result<()> {
         let mut entries = Vec::new();
-        for read in [catalog::libraries, catalog::indexes] {
+        for read in [catalog::fetch_libraries, catalog::fetch_indexes] {
             match read(link) {
                 Err(Failure::Reported { exit: Exit::Refused, message, .. }) => {
                     if !std::mem::replace(&mut self.skipped.libraries_unknown, true) {
@@ -454,7 +459,7 @@ impl Copy<'_, '_> {
             }
         }
         for entry in entries.iter().filter(|entry| !copied.contains(entry)) {
-            self.skipped.store_entry(entry, &mut self.definitions, self.filler)?;
+            self.skipped.store_catalog_entry(entry, &mut self.definitions, self.filler)?;
         }
         *copied = entries;
         Ok(())

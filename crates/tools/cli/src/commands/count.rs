@@ -3,12 +3,12 @@
 use serde_json::json;
 
 use super::Context;
-use crate::arguments::Count;
+use crate::arguments::CountArgs;
 use crate::failure::Result;
 use crate::output::Output;
 use crate::store::KeyRange;
 
-pub fn run(arguments: &Count, context: &Context, output: &mut Output) -> Result<()> {
+pub fn run(arguments: &CountArgs, context: &Context, output: &mut Output) -> Result<()> {
     let prefix =
         arguments.prefix.as_ref().map(|text| arguments.spelling.decode_key(text)).transpose()?;
     let [from, to] = arguments.span.bounds(arguments.spelling)?;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use aryavarth_types::catalog::{CatalogEntry, IfExists};
+use aryavarth_types::catalog::{CatalogEntry, ConflictPolicy};
 
 use super::Context;
 use super::batch_writer::BatchWriter;
-use crate::arguments::Import;
+use crate::arguments::ImportArgs;
 use crate::exit::Exit;
 use crate::failure::{Result, warn};
 use crate::output::OutputStyle;
@@ -22,7 +22,7 @@ enum Indexes {
 }
 
 pub struct DefinitionImporter {
-    if_exists: IfExists,
+    if_exists: ConflictPolicy,
     indexes: Indexes,
     /// The definitions added by this import, which it is allowed to overwrite with newer versions.
     own: BTreeSet<String>,
@@ -33,7 +33,7 @@ impl DefinitionImporter {
     /// Creates the policy for one import. `database` is the source database if the user restricted
     /// the import to one.
     pub fn new(
-        arguments: &Import,
+        arguments: &ImportArgs,
         database: Option<u64>,
         context: &Context,
         style: OutputStyle,
@@ -43,8 +43,11 @@ impl DefinitionImporter {
             _ if context.includes_database_zero() => Indexes::Wanted,
             _ => Indexes::OtherTarget,
         };
-        let if_exists =
-            if arguments.replace_definitions { IfExists::Replace } else { IfExists::Refuse };
+        let if_exists = if arguments.replace_definitions {
+            ConflictPolicy::Replace
+        } else {
+            ConflictPolicy::Refuse
+        };
         DefinitionImporter { if_exists, indexes, own: BTreeSet::new(), style }
     }
 
@@ -52,19 +55,20 @@ impl DefinitionImporter {
     /// returns `false` if the target cannot accept it.
     pub fn add(&mut self, entry: &CatalogEntry, filler: &mut BatchWriter<'_>) -> Result<bool> {
         let title = display_name(entry);
-        let if_exists = if self.own.contains(&title) { IfExists::Replace } else { self.if_exists };
+        let if_exists =
+            if self.own.contains(&title) { ConflictPolicy::Replace } else { self.if_exists };
         let why = match self.indexes {
             Indexes::OtherSource if entry.is_index() => return Ok(true),
             Indexes::OtherTarget if entry.is_index() => "only database 0 has indexes",
-            _ => match (filler.add_entry(entry, if_exists)?, if_exists) {
+            _ => match (filler.add_catalog_entry(entry, if_exists)?, if_exists) {
                 (AddEntryOutcome::Yes, _) => {
                     self.own.insert(title);
                     return Ok(true);
                 }
-                (AddEntryOutcome::NameIsTaken, IfExists::Refuse) => {
+                (AddEntryOutcome::NameIsTaken, ConflictPolicy::Refuse) => {
                     "a different one in the target has one of its names (see --replace-definitions)"
                 }
-                (AddEntryOutcome::NameIsTaken, IfExists::Replace) => {
+                (AddEntryOutcome::NameIsTaken, ConflictPolicy::Replace) => {
                     "another index has one of its names"
                 }
             },

@@ -10,15 +10,15 @@ use aryavarth::{Error, ValueTag};
 use aryavarth_types::catalog::CatalogEntry;
 use serde_json::json;
 
-use self::losses::{ExportLosses, OnLoss};
+use self::losses::{DataLossPolicy, DataLossReport};
 use self::source::ExportSource;
 use super::unreadable::UnreadableKeys;
-use super::{Context, Location};
-use crate::arguments::Export as Arguments;
+use super::{Context, StoreLocation};
+use crate::arguments::ExportArgs as Arguments;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result, describe_corruption, print_to_stderr, warn};
-use crate::files::{FileArg, OutputFile, record_rdb_file};
-use crate::formats::{ExportFormat, Format, LostPart, write_entry};
+use crate::files::{FileArg, OutputFile, mark_rdb_superseded};
+use crate::formats::{ExportFormat, Format, FormatDataLoss, write_catalog_entry};
 use crate::output::{Output, OutputStyle, pluralize, to_json};
 use crate::store::IterationControl;
 
@@ -41,7 +41,7 @@ pub fn run(arguments: &Arguments, context: &Context, output: &mut Output) -> Res
     let may_skip = arguments.skip_unreadable || arguments.skip_damaged || arguments.allow_loss;
     let unreadable = UnreadableKeys::new(may_skip, style);
     let mut corruption = CorruptionHandler { on_corruption, style, left_out: 0, unreadable };
-    let mut lost = ExportLosses::default();
+    let mut lost = DataLossReport::default();
     if let ExportSource::Directory(_, skipped) = &source {
         skipped.iter().for_each(|error| corruption.leave_out(error));
     }
@@ -55,12 +55,15 @@ pub fn run(arguments: &Arguments, context: &Context, output: &mut Output) -> Res
             write_lines(&mut source, &mut target, format, &mut corruption, &mut lost)?
         }
     };
-    lost.warn_or_fail(if arguments.allow_loss { OnLoss::Warn } else { OnLoss::Fail }, style)?;
+    lost.warn_or_fail(
+        if arguments.allow_loss { DataLossPolicy::Warn } else { DataLossPolicy::Fail },
+        style,
+    )?;
     target.finish()?;
-    if let (Location::Directory(directory), ExportFormat::Rdb(_), FileArg::File(file)) =
+    if let (StoreLocation::Directory(directory), ExportFormat::Rdb(_), FileArg::File(file)) =
         (context.location(), format, &arguments.file)
     {
-        record_rdb_file(directory, file)?;
+        mark_rdb_superseded(directory, file)?;
     }
     report(&arguments.file, written, &corruption, output)?;
     let invalid = if arguments.skip_damaged { corruption.unreadable.count() } else { 0 };
@@ -77,12 +80,12 @@ fn write_catalog(
     entries: &[CatalogEntry],
     target: &mut OutputFile<'_>,
     format: Format,
-    lost: &mut ExportLosses,
+    lost: &mut DataLossReport,
 ) -> Result<()> {
     let mut lines = Vec::new();
     for entry in entries {
         match (format, entry) {
-            (Format::Jsonl, _) => write_entry(entry, &mut lines),
+            (Format::Jsonl, _) => write_catalog_entry(entry, &mut lines),
             (Format::Tsv | Format::Lines, CatalogEntry::Library(_)) => lost.libraries += 1,
             (Format::Tsv | Format::Lines, CatalogEntry::Index(_)) => lost.indexes += 1,
         }
@@ -96,12 +99,12 @@ fn write_lines(
     target: &mut OutputFile<'_>,
     format: Format,
     corruption: &mut CorruptionHandler,
-    lost: &mut ExportLosses,
+    lost: &mut DataLossReport,
 ) -> Result<u64> {
     let is_part = source.is_single_database();
     let mut line = Vec::new();
     let mut written = 0;
-    let mut unread = ExportLosses::default();
+    let mut unread = DataLossReport::default();
     source.for_each_record(corruption, &mut unread, &mut |database, record| {
         let database = if is_part { 0 } else { database };
         if format != Format::Jsonl && (database > 0 || record.tag != ValueTag::PLAIN) {
@@ -116,9 +119,9 @@ fn write_lines(
         }
         target.write(&line)?;
         written += 1;
-        match format.lost_part(&record, written) {
-            Some(LostPart::Key) => lost.names += 1,
-            Some(LostPart::Expiry) => lost.deadlines += 1,
+        match format.detect_data_loss(&record, written) {
+            Some(FormatDataLoss::Key) => lost.names += 1,
+            Some(FormatDataLoss::Expiry) => lost.deadlines += 1,
             None => {}
         }
         Ok(IterationControl::Continue)
@@ -148,7 +151,7 @@ pub struct CorruptionHandler {
 
 impl CorruptionHandler {
     fn stopping() -> CorruptionHandler {
-        let unreadable = UnreadableKeys::ignored();
+        let unreadable = UnreadableKeys::new_silent();
         CorruptionHandler {
             on_corruption: OnCorruption::Stop,
             style: OutputStyle::Text,
@@ -187,7 +190,7 @@ fn report(
 ) -> Result<()> {
     let mut json = json!({ "records": written, "damaged": corruption.left_out });
     let mut text = format!("exported {}", pluralize(written, "record"));
-    corruption.unreadable.add_to_result(&mut json, &mut text);
+    corruption.unreadable.append_skipped_count(&mut json, &mut text);
     if !place.is_standard_output() {
         return output.print_result(&json, &text);
     }

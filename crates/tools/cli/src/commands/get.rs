@@ -3,7 +3,7 @@
 use serde_json::json;
 
 use super::Context;
-use crate::arguments::Get;
+use crate::arguments::GetArgs;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::files::{FileArg, OutputFile};
@@ -11,13 +11,13 @@ use crate::json_encoding::{JsonEntry, ValueVisibility, format_key_for_message, t
 use crate::output::{Output, OutputStyle};
 use crate::store::{Record, RecordDetail};
 
-pub fn run(arguments: &Get, context: &Context, output: &mut Output) -> Result<()> {
+pub fn run(arguments: &GetArgs, context: &Context, output: &mut Output) -> Result<()> {
     let key = arguments.spelling.decode_key(&arguments.key)?;
     let detail = match output.style() {
         OutputStyle::Text => RecordDetail::Value,
         OutputStyle::Json => RecordDetail::Everything,
     };
-    let record = context.open_for_read()?.entry(&key, detail)?;
+    let record = context.open_for_read()?.get_record(&key, detail)?;
     let record = record.ok_or_else(Failure::key_not_found)?;
     if output.style() == OutputStyle::Text || arguments.output.is_some() {
         refuse_collection(&record)?;

@@ -17,12 +17,12 @@ use super::batch_writer::{AcknowledgeMode, BatchWriter, OnRejectedRecord, Oversi
 use super::definitions::DefinitionImporter;
 use super::unreadable::{self, UnreadableKeys};
 use super::{Context, copy};
-use crate::arguments::Import;
+use crate::arguments::ImportArgs;
 use crate::command_line::CommandLine;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::files::{FileArg, InputFile};
-use crate::formats::{Format, NonTextFile, ParsedLine};
+use crate::formats::{Format, NonTextFileKind, ParsedLine};
 use crate::logical_backup;
 use crate::output::{Output, OutputStyle, pluralize};
 use crate::progress::{Progress, Unit};
@@ -34,7 +34,7 @@ use crate::progress::{Progress, Unit};
 const MAX_LINE_LENGTH: usize = 6 * MAX_KEY_LENGTH + 16 * MAX_VALUE_LENGTH + 1024;
 
 /// Runs `import`. Fails with [`Exit::Input`] if a line is invalid.
-pub fn run(arguments: Import, context: &Context, output: &mut Output) -> Result<()> {
+pub fn run(arguments: ImportArgs, context: &Context, output: &mut Output) -> Result<()> {
     match (&arguments.from, &arguments.file) {
         (Some(url), _) => copy::run(url, &arguments, context, output),
         (None, Some(place)) => from_file(place, &arguments, context, output),
@@ -44,7 +44,7 @@ pub fn run(arguments: Import, context: &Context, output: &mut Output) -> Result<
 
 fn from_file(
     place: &FileArg,
-    arguments: &Import,
+    arguments: &ImportArgs,
     context: &Context,
     output: &mut Output,
 ) -> Result<()> {
@@ -53,7 +53,7 @@ fn from_file(
     let format = match arguments.format {
         Some(format) => format,
         None => {
-            let start = source.peek(NonTextFile::DETECTION_LENGTH)?;
+            let start = source.peek(NonTextFileKind::DETECTION_LENGTH)?;
             if is_rdb_file(&start) {
                 return rdb::run(source, &place.input_name(), arguments, context, output);
             }
@@ -88,7 +88,7 @@ fn from_file(
     }
     let mut json = json!({ "records": records, "batches": batches });
     let mut text = format!("imported {}", pluralize(records, "record"));
-    unreadable.add_to_result(&mut json, &mut text);
+    unreadable.append_skipped_count(&mut json, &mut text);
     output.print_result(&json, &text)
 }
 
@@ -111,7 +111,7 @@ fn refuse_directory(place: &FileArg, context: &Context) -> Result<()> {
     let (text, advice) = if logical_backup::is_backup_directory(path) {
         let text = format!("{shown} is a backup, not a file");
         (text, format!("{restore} creates a store from it"))
-    } else if matches!(KvStore::folder(&OsDisk::new(), path), Ok(Some(_))) {
+    } else if matches!(KvStore::find_store_folder(&OsDisk::new(), path), Ok(Some(_))) {
         let export = CommandLine::in_directory(path).append_unquoted("export all.jsonl");
         let import = context.command_line().append_unquoted("import all.jsonl");
         let text = format!("{shown} is a store or a backup, not a file");
@@ -123,7 +123,7 @@ fn refuse_directory(place: &FileArg, context: &Context) -> Result<()> {
 }
 
 /// Fails with [`Exit::Usage`] if options were given that apply only to imports from Redis.
-fn refuse_selection(arguments: &Import, format: Format) -> Result<()> {
+fn refuse_selection(arguments: &ImportArgs, format: Format) -> Result<()> {
     let has_databases = format == Format::Jsonl;
     if !arguments.strict && (has_databases || arguments.db.is_none()) && arguments.pattern.is_none()
     {
@@ -147,19 +147,23 @@ fn refuse_foreign(
     format: Option<&Format>,
     context: &Context,
 ) -> Result<()> {
-    let (FileArg::File(path), Some(kind)) = (place, NonTextFile::detect(start)) else {
+    let (FileArg::File(path), Some(kind)) = (place, NonTextFileKind::detect(start)) else {
         return Ok(());
     };
     let import = context.command_line().append_unquoted("import");
     let (what, advice) = match kind {
         // Leave JSON input to these parsers, which either accept it or report the offending line.
-        NonTextFile::Json if matches!(format, Some(Format::Jsonl | Format::Tsv)) => return Ok(()),
-        NonTextFile::Json => {
+        NonTextFileKind::Json if matches!(format, Some(Format::Jsonl | Format::Tsv)) => {
+            return Ok(());
+        }
+        NonTextFileKind::Json => {
             let import = import.argument(path).append_unquoted("--format jsonl");
             ("has JSON objects", format!("{import} stores their keys and values"))
         }
-        NonTextFile::AppendOnly => ("is an append-only file of Redis", aof_import_hint(context)),
-        NonTextFile::Compressed => ("is compressed", "unpack it first".to_owned()),
+        NonTextFileKind::AppendOnly => {
+            ("is an append-only file of Redis", aof_import_hint(context))
+        }
+        NonTextFileKind::Compressed => ("is compressed", "unpack it first".to_owned()),
     };
     let text = format!("{} {what}, not lines of text", path.display());
     let advice = format!("{advice}; --format lines stores each line as a value");
@@ -256,10 +260,10 @@ fn finish(filler: &mut BatchWriter<'_>, read: std::result::Result<(), Stop>) -> 
     let committed = filler.await_commits();
     let stored = pluralize(filler.stored, "record");
     let after = |failure: Failure| match (filler.stored, filler.beyond.unwrap_or(0)) {
-        (0, 0) => failure.prefixed("after 0 records"),
-        (_, 0) => failure.after_partial_progress(&stored),
+        (0, 0) => failure.with_prefix("after 0 records"),
+        (_, 0) => failure.with_partial_progress(&stored),
         (_, beyond) => failure
-            .after_partial_progress(&format!("{stored} (and {})", pluralize(beyond, "later one"))),
+            .with_partial_progress(&format!("{stored} (and {})", pluralize(beyond, "later one"))),
     };
     match read {
         Err(Stop::Failed(failure)) => Err(after(failure)),

@@ -4,7 +4,7 @@ use aryavarth::{Create, Keyspace, KeyspaceInfo};
 use serde_json::{Value, json};
 
 use super::Context;
-use crate::arguments::{Keyspaces, KeyspacesCommand};
+use crate::arguments::{KeyspacesArgs, KeyspacesCommand};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::formats::escape;
@@ -12,11 +12,11 @@ use crate::output::{Output, OutputStyle};
 use crate::store::{Directory, Store, missing_keyspace_error};
 
 /// Runs `keyspaces`. Fails with [`Exit::NotFound`] if the keyspace to drop does not exist.
-pub fn run(arguments: Keyspaces, context: &Context, output: &mut Output) -> Result<()> {
+pub fn run(arguments: KeyspacesArgs, context: &Context, output: &mut Output) -> Result<()> {
     match arguments.command {
         None => {
             let directory =
-                context.select_keyspace(context.read_directory(context.directory()?)?)?;
+                context.select_keyspace(context.open_directory_for_read(context.directory()?)?)?;
             directory.store.sweep_expired()?;
             directory.keyspaces().iter().try_for_each(|keyspace| show(keyspace, output))
         }
@@ -53,13 +53,13 @@ fn change(
 }
 
 /// Returns a keyspace's name, kind and key count as a JSON object.
-pub fn to_value(keyspace: &KeyspaceInfo) -> Value {
+pub fn keyspace_to_json(keyspace: &KeyspaceInfo) -> Value {
     json!({ "name": keyspace.name, "kind": keyspace.kind.to_string(), "keys": keyspace.len })
 }
 
 fn show(keyspace: &KeyspaceInfo, output: &mut Output) -> Result<()> {
     if output.style() == OutputStyle::Json {
-        return output.write_json(&to_value(keyspace));
+        return output.write_json(&keyspace_to_json(keyspace));
     }
     let mut line = Vec::new();
     escape(keyspace.name.as_bytes(), &mut line);

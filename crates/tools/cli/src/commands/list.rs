@@ -1,7 +1,7 @@
 //! `list`: prints the keys.
 
 use super::Context;
-use crate::arguments::List;
+use crate::arguments::ListArgs;
 use crate::exit::Exit;
 use crate::failure::{Result, warn};
 use crate::formats::escape;
@@ -11,7 +11,7 @@ use crate::json_encoding::{
 use crate::output::{Output, OutputStyle, pluralize};
 use crate::store::{Direction, IterationControl, KeyRange, Query, Record, RecordDetail};
 
-pub fn run(arguments: &List, context: &Context, output: &mut Output) -> Result<()> {
+pub fn run(arguments: &ListArgs, context: &Context, output: &mut Output) -> Result<()> {
     let prefix = match &arguments.prefix {
         Some(text) => arguments.spelling.decode_key(text)?,
         None => Vec::new(),

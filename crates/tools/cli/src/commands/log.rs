@@ -18,12 +18,12 @@ use aryavarth_types::types::{self, ValueType, is_module, is_root};
 use serde::Serialize;
 
 use super::Context;
-use crate::arguments::Log;
+use crate::arguments::LogArgs;
 use crate::exit::Exit;
 use crate::failure::Result;
 use crate::formats::JsonRecord;
 use crate::output::Output;
-use crate::store::{LargeCollections, Record, RecordDetail};
+use crate::store::{LargeCollectionReader, Record, RecordDetail};
 
 /// One log record, as printed in the JSON output.
 #[derive(Serialize)]
@@ -114,7 +114,7 @@ enum Content {
 }
 
 /// Runs `log`. If a record is corrupt, prints all earlier records and then fails.
-pub fn run(arguments: &Log, context: &Context, output: &mut Output) -> Result<()> {
+pub fn run(arguments: &LogArgs, context: &Context, output: &mut Output) -> Result<()> {
     let view = if arguments.physical { View::Physical } else { View::Logical };
     let mut left = arguments.limit.unwrap_or(usize::MAX);
     let mut printed = Ok(());
@@ -161,7 +161,7 @@ pub fn run(arguments: &Log, context: &Context, output: &mut Output) -> Result<()
 fn resolve(
     record: &mut LogRecord,
     context: &Context,
-    large: &mut Option<LargeCollections>,
+    large: &mut Option<LargeCollectionReader>,
 ) -> Result<Content> {
     let (LogOperation::Set { key, value }, true) = (&mut record.operation, is_root(record.tag))
     else {
@@ -172,7 +172,7 @@ fn resolve(
         let options = context.read_options();
         let store = KvStore::open_with(directory, options.clone().access(StoreAccess::ReadOnly))
             .or_else(|_| KvStore::salvage(directory, options))?;
-        *large = Some(LargeCollections::open(&store)?);
+        *large = Some(LargeCollectionReader::open(&store)?);
     }
     let Some(large) = large else { return Ok(Content::Known) };
     let tag = record.tag;
@@ -189,7 +189,7 @@ fn resolve(
         return Ok(Content::Unknown);
     }
     // Ignore corrupt elements here, because all corruption is reported at the end of the log.
-    match large.resolve(root, RecordDetail::Value, &mut |_| Ok(())) {
+    match large.load_value(root, RecordDetail::Value, &mut |_| Ok(())) {
         Ok(Some(whole)) => {
             record.tag = whole.tag;
             (*value, record.expires_at) = types::encode_record(whole.tag, whole.value, expires_at);
@@ -212,7 +212,7 @@ fn line(record: &LogRecord, view: View, content: Content) -> Line<'_> {
         }
         LogOperation::Remove { key } => Shown::Key(JsonRecord::remove(key)),
         LogOperation::Deadline { key, .. } => {
-            Shown::Key(JsonRecord::deadline(key, record.tag, record.expires_at))
+            Shown::Key(JsonRecord::set_expiry(key, record.tag, record.expires_at))
         }
         operation => Shown::Replicated(JsonReplicated::of(operation)),
     };

@@ -43,21 +43,21 @@ use crate::logical_backup;
 use crate::output::{Output, OutputStyle};
 use crate::remote::{
     ClusterIngest, Endpoint, RemoteIngest, RemoteStore, retry_across_failovers,
-    warn_of_visible_password,
+    warn_about_visible_password,
 };
 use crate::store::{
-    Directory, Ingest, Store, belongs_to_cluster, invalidate_change_stream,
-    reject_partial_replacement,
+    Directory, IngestTarget, Store, belongs_to_cluster, check_no_interrupted_restore,
+    invalidate_change_stream,
 };
 
-pub enum Location {
+pub enum StoreLocation {
     Directory(PathBuf),
     Server(Box<Endpoint>),
 }
 
 /// State shared by all subcommands: the location of the store and the options for opening it.
 pub struct Context {
-    location: Location,
+    location: StoreLocation,
     durability: Durability,
     lock_timeout: Duration,
     /// The keyspace selected with `--keyspace`, if any.
@@ -69,13 +69,13 @@ pub struct Context {
 }
 
 impl Context {
-    pub fn location(&self) -> &Location {
+    pub fn location(&self) -> &StoreLocation {
         &self.location
     }
 
     /// Returns the connection options, for commands that connect to an additional server, such as
     /// `import --from`.
-    pub fn server(&self) -> &ConnectionArgs {
+    pub fn connection_args(&self) -> &ConnectionArgs {
         &self.server
     }
 
@@ -83,8 +83,8 @@ impl Context {
     /// instead.
     pub fn directory(&self) -> Result<&Path> {
         match &self.location {
-            Location::Directory(directory) => Ok(directory),
-            Location::Server(endpoint) => Err(self.needs_files_error(endpoint)),
+            StoreLocation::Directory(directory) => Ok(directory),
+            StoreLocation::Server(endpoint) => Err(self.local_store_required_error(endpoint)),
         }
     }
 
@@ -99,9 +99,9 @@ impl Context {
 
     /// Opens the store in `directory` for reading. Falls back to read-only mode if the user lacks
     /// write permission or the file system is read-only.
-    pub fn read_directory(&self, directory: &Path) -> aryavarth::Result<KvStore> {
+    pub fn open_directory_for_read(&self, directory: &Path) -> aryavarth::Result<KvStore> {
         match KvStore::open_with(directory, self.read_options()) {
-            Err(error) if error.is_access_refused() => {
+            Err(error) if error.is_access_denied() => {
                 KvStore::open_with(directory, self.read_options().access(StoreAccess::ReadOnly))
             }
             opened => opened,
@@ -111,11 +111,11 @@ impl Context {
     /// Opens the store for a command that only reads.
     pub fn open_for_read(&self) -> Result<Store> {
         match &self.location {
-            Location::Directory(directory) => {
-                let directory = self.select_keyspace(self.read_directory(directory)?)?;
+            StoreLocation::Directory(directory) => {
+                let directory = self.select_keyspace(self.open_directory_for_read(directory)?)?;
                 Ok(Store::Directory(Box::new(directory)))
             }
-            Location::Server(_) => self.open_for_write(Create::Never),
+            StoreLocation::Server(_) => self.open_for_write(Create::Never),
         }
     }
 
@@ -123,11 +123,11 @@ impl Context {
     /// store is created.
     pub fn open_for_write(&self, create: Create) -> Result<Store> {
         match &self.location {
-            Location::Directory(directory) => {
+            StoreLocation::Directory(directory) => {
                 let directory = self.open(directory, create, Maintenance::OnClose)?;
                 Ok(Store::Directory(Box::new(directory)))
             }
-            Location::Server(endpoint) => {
+            StoreLocation::Server(endpoint) => {
                 Ok(Store::Server(Box::new(RemoteStore::new(endpoint.connect()?))))
             }
         }
@@ -180,7 +180,7 @@ impl Context {
         // Reads with `--keyspace` are allowed even if a dataset replacement was interrupted, so
         // that data can be rescued when the server cannot start.
         if self.keyspace.is_none() || self.may_write() {
-            reject_partial_replacement(&store)?;
+            check_no_interrupted_restore(&store)?;
         }
         Directory::new(store, self.keyspace.as_deref())
     }
@@ -204,13 +204,13 @@ impl Context {
     }
 
     /// Opens the store for bulk loading. A local store runs background maintenance during the load.
-    pub fn open_for_ingest(&self) -> Result<Ingest> {
+    pub fn open_for_ingest(&self) -> Result<IngestTarget> {
         match &self.location {
-            Location::Directory(directory) => {
+            StoreLocation::Directory(directory) => {
                 let directory = self.open(directory, Create::IfMissing, Maintenance::Background)?;
-                Ok(Ingest::into_directory(directory))
+                Ok(IngestTarget::for_directory(directory))
             }
-            Location::Server(endpoint) => open_server_ingest(endpoint),
+            StoreLocation::Server(endpoint) => open_server_ingest(endpoint),
         }
     }
 
@@ -218,8 +218,8 @@ impl Context {
     /// databases.
     pub fn includes_database_zero(&self) -> bool {
         match &self.location {
-            Location::Server(endpoint) => endpoint.address.database.unwrap_or(0) == 0,
-            Location::Directory(_) => self
+            StoreLocation::Server(endpoint) => endpoint.address.database.unwrap_or(0) == 0,
+            StoreLocation::Directory(_) => self
                 .keyspace()
                 .is_none_or(|name| aryavarth_topology::Database::FIRST.keyspace_name() == name),
         }
@@ -227,16 +227,16 @@ impl Context {
 }
 
 /// Connects to a server, or to all nodes of its cluster, for bulk loading.
-fn open_server_ingest(endpoint: &Endpoint) -> Result<Ingest> {
+fn open_server_ingest(endpoint: &Endpoint) -> Result<IngestTarget> {
     let mut link = endpoint.connect()?;
     Ok(match retry_across_failovers(&mut link, |link, _| ClusterIngest::connect(link))? {
-        Some(cluster) => Ingest::Cluster(Box::new(cluster)),
-        None => Ingest::Server(Box::new(RemoteIngest::begin(link)?)),
+        Some(cluster) => IngestTarget::Cluster(Box::new(cluster)),
+        None => IngestTarget::Server(Box::new(RemoteIngest::begin(link)?)),
     })
 }
 
 pub fn run(arguments: Arguments, output: &mut Output) -> Result<()> {
-    crate::files::refuse_url(&arguments.dir)?;
+    crate::files::reject_url(&arguments.dir)?;
     let context = Context {
         location: location(&arguments.server, arguments.dir, &arguments.command, output.style())?,
         durability: arguments.durability,
@@ -246,11 +246,11 @@ pub fn run(arguments: Arguments, output: &mut Output) -> Result<()> {
         server: arguments.server,
         style: output.style(),
     };
-    if let Location::Server(endpoint) = &context.location {
+    if let StoreLocation::Server(endpoint) = &context.location {
         refuse_database(&endpoint.address, &arguments.command)?;
     }
     if arguments.is_dir_default && arguments.command.can_use_server() {
-        context.warn_of_local_server(output.style());
+        context.warn_if_local_server_running(output.style());
     }
     dispatch(arguments.command, &context, output).map_err(|failure| context.add_hint(failure))
 }
@@ -279,7 +279,7 @@ fn location(
     directory: PathBuf,
     command: &Command,
     style: OutputStyle,
-) -> Result<Location> {
+) -> Result<StoreLocation> {
     let addresses = match (command, server.addr.as_deref().filter(|text| !text.is_empty())) {
         (command, _) if !command.can_use_server() => Vec::new(),
         (Command::Cli(_) | Command::Migrate(_) | Command::Changes(_), None) => {
@@ -288,7 +288,7 @@ fn location(
         (_, text) => text.map_or(Ok(Vec::new()), |text| addresses(text, style))?,
     };
     let mut addresses = addresses.into_iter();
-    let Some(first) = addresses.next() else { return Ok(Location::Directory(directory)) };
+    let Some(first) = addresses.next() else { return Ok(StoreLocation::Directory(directory)) };
     let others = addresses.map(|Address { host, port, .. }| NodeAddress { host, port }).collect();
     let endpoint = match command {
         Command::Cli(_) => {
@@ -299,7 +299,7 @@ fn location(
         }
         _ => Endpoint::from_args(server, first, style)?,
     };
-    Ok(Location::Server(Box::new(Endpoint { others, ..endpoint })))
+    Ok(StoreLocation::Server(Box::new(Endpoint { others, ..endpoint })))
 }
 
 /// Parses `--addr`, which may be a server address, a Unix socket path or a comma-separated list of
@@ -310,14 +310,14 @@ fn addresses(text: &str, style: OutputStyle) -> Result<Vec<Address>> {
     }
     // Do not split a URL at commas, because its password may contain one.
     if text.contains("://") {
-        return Ok(vec![address("--addr", text, style)?]);
+        return Ok(vec![parse_address_option("--addr", text, style)?]);
     }
-    text.split(',').map(|text| address("--addr", text.trim(), style)).collect()
+    text.split(',').map(|text| parse_address_option("--addr", text.trim(), style)).collect()
 }
 
 /// Parses the address passed to the option named `option`. Fails with [`Exit::Usage`] if it is
 /// invalid.
-pub fn address(option: &str, text: &str, style: OutputStyle) -> Result<Address> {
+pub fn parse_address_option(option: &str, text: &str, style: OutputStyle) -> Result<Address> {
     let address = Address::parse(text)
         .map_err(|detail| Failure::new(Exit::Usage, format!("{option}: {detail}")))?;
     let is_typed = aryavarth_diagnostics::arguments::original_arguments().iter().any(|typed| {
@@ -325,7 +325,7 @@ pub fn address(option: &str, text: &str, style: OutputStyle) -> Result<Address> 
         typed.ends_with(text.as_bytes())
     });
     if address.password.is_some() && is_typed {
-        warn_of_visible_password(option, style);
+        warn_about_visible_password(option, style);
     }
     Ok(address)
 }

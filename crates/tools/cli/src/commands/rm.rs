@@ -5,12 +5,12 @@ use std::ffi::OsString;
 use aryavarth::Create;
 
 use super::Context;
-use crate::arguments::Rm;
+use crate::arguments::RmArgs;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 
 /// Runs `rm`. If any key does not exist, removes the others and then fails with [`Exit::NotFound`].
-pub fn run(arguments: &Rm, context: &Context) -> Result<()> {
+pub fn run(arguments: &RmArgs, context: &Context) -> Result<()> {
     let keys = arguments.keys.iter().map(|text| arguments.spelling.decode_key(text));
     let keys: Vec<Vec<u8>> = keys.collect::<Result<_>>()?;
     let mut store = context.open_for_write(Create::Never)?;

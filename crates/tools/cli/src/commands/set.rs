@@ -5,20 +5,20 @@ use std::ffi::OsString;
 use aryavarth::Create;
 
 use super::Context;
-use crate::arguments::Set;
+use crate::arguments::SetArgs;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::files::{FileArg, InputFile};
-use crate::store::{Condition, SetParams, SetResult};
+use crate::store::{SetCondition, SetParams, SetResult};
 
 /// Runs `set`. Fails with [`Exit::NotFound`] if the `--if-absent` or `--if-present` condition is
 /// not met.
-pub fn run(arguments: Set, context: &Context) -> Result<()> {
+pub fn run(arguments: SetArgs, context: &Context) -> Result<()> {
     let key = arguments.spelling.decode_key(&arguments.key)?;
     let condition = match (arguments.if_absent, arguments.if_present) {
-        (true, _) => Condition::IfAbsent,
-        (_, true) => Condition::IfPresent,
-        (false, false) => Condition::Always,
+        (true, _) => SetCondition::IfAbsent,
+        (_, true) => SetCondition::IfPresent,
+        (false, false) => SetCondition::Always,
     };
     let value = match (arguments.file, arguments.value) {
         (Some(path), _) => InputFile::open(&FileArg::from(path.into_os_string()))?.read_value()?,
@@ -31,7 +31,9 @@ pub fn run(arguments: Set, context: &Context) -> Result<()> {
     store.close()?;
     match result {
         SetResult::Written => Ok(()),
-        SetResult::Declined if condition == Condition::IfPresent => Err(Failure::key_not_found()),
+        SetResult::Declined if condition == SetCondition::IfPresent => {
+            Err(Failure::key_not_found())
+        }
         SetResult::Declined => Err(Failure::new(Exit::NotFound, "Key already there")),
     }
 }

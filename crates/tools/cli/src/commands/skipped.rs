@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::batch_writer::{BatchWriter, OversizedRecord};
 use super::definitions::{DefinitionImporter, display_name};
 use super::unreadable::SKIP_UNREADABLE_HINT;
-use crate::arguments::Import;
+use crate::arguments::ImportArgs;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result, warn};
 use crate::formats::Operation;
@@ -42,7 +42,11 @@ pub struct SkipReport {
 
 impl SkipReport {
     /// Queues a write, or counts it as skipped if its key or value is too long to store.
-    pub fn store(&mut self, operation: Operation, filler: &mut BatchWriter<'_>) -> Result<()> {
+    pub fn store_or_skip(
+        &mut self,
+        operation: Operation,
+        filler: &mut BatchWriter<'_>,
+    ) -> Result<()> {
         match OversizedRecord::check(&operation) {
             Some(unfit @ OversizedRecord::Key(_)) => {
                 self.keys_too_long += 1;
@@ -66,7 +70,7 @@ impl SkipReport {
 
     /// Adds a function library or index definition to the target, or counts it as skipped if the
     /// target rejects it.
-    pub fn store_entry(
+    pub fn store_catalog_entry(
         &mut self,
         entry: &CatalogEntry,
         definitions: &mut DefinitionImporter,
@@ -152,7 +156,7 @@ impl SkipReport {
     /// Fails with [`Exit::Input`] if a key exceeded a limit or was rejected, unless
     /// `--skip-unreadable` was given. Other losses, such as keys of unknown types, are errors with
     /// `--strict` and warnings otherwise.
-    pub fn warn_or_fail(&self, arguments: &Import, style: OutputStyle) -> Result<()> {
+    pub fn warn_or_fail(&self, arguments: &ImportArgs, style: OutputStyle) -> Result<()> {
         // A warning has already been printed if the source refused to list its libraries, so that
         // case only counts as a loss with `--strict`.
         let are_skipped = self.libraries > 0 || self.libraries_unknown && arguments.strict;

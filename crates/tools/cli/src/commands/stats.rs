@@ -7,7 +7,7 @@ use indicatif::{HumanBytes, HumanCount};
 use serde_json::{Map, Value, json};
 
 use super::Context;
-use super::keyspaces::to_value;
+use super::keyspaces::keyspace_to_json;
 use crate::failure::Result;
 use crate::output::Output;
 use crate::store::Store;
@@ -58,7 +58,7 @@ fn print_directory_stats(
     let keys: u64 = keyspaces.iter().map(|keyspace| keyspace.len).sum();
     let json = json!({
         "keys": keys,
-        "keyspaces": keyspaces.iter().map(to_value).collect::<Vec<_>>(),
+        "keyspaces": keyspaces.iter().map(keyspace_to_json).collect::<Vec<_>>(),
         "segments": stats.segments,
         "quarantined_segments": stats.quarantined_segments,
         "log_bytes": stats.log_bytes,

@@ -36,7 +36,7 @@ impl UnreadableKeys {
     }
 
     /// Skips keys silently, for a first pass whose keys will be read and reported later.
-    pub fn ignored() -> UnreadableKeys {
+    pub fn new_silent() -> UnreadableKeys {
         UnreadableKeys { action: Action::Ignore, skipped: 0 }
     }
 
@@ -78,7 +78,7 @@ impl UnreadableKeys {
     }
 
     /// Adds the number of skipped keys, if any, to both the JSON and the text result of a command.
-    pub fn add_to_result(&self, json: &mut Value, text: &mut String) {
+    pub fn append_skipped_count(&self, json: &mut Value, text: &mut String) {
         if self.skipped > 0 {
             json["unreadable"] = self.skipped.into();
             text.push_str(&format!("; skipped {}", pluralize(self.skipped, "unreadable key")));

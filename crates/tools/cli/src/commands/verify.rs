@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 
 use self::collections::InconsistentCollection;
 use super::{Context, backup};
-use crate::arguments::Backups;
+use crate::arguments::ListBackupsArgs;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result, describe_corruption};
 use crate::logical_backup;
@@ -29,7 +29,10 @@ struct Checked {
 pub fn run(context: &Context, output: &mut Output) -> Result<()> {
     let directory = context.directory()?;
     if logical_backup::is_backup_directory(directory) {
-        return backup::list(&Backups { source: directory.to_owned(), list_only: false }, output);
+        return backup::list(
+            &ListBackupsArgs { source: directory.to_owned(), list_only: false },
+            output,
+        );
     }
     let mut progress = Progress::new("verifying", Unit::Bytes);
     let report = verify_directory(directory, &context.read_options(), |step| {

@@ -3,7 +3,7 @@
 
 /// A kind of file that `import` does not read as lines of text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum NonTextFile {
+pub enum NonTextFileKind {
     /// A Redis append-only file.
     AppendOnly,
     Compressed,
@@ -11,20 +11,20 @@ pub enum NonTextFile {
     Json,
 }
 
-impl NonTextFile {
+impl NonTextFileKind {
     /// Number of leading bytes needed to detect a file's kind.
     pub const DETECTION_LENGTH: usize = 16;
 
     /// Detects the kind of file from its first bytes. Returns `None` if it may be plain text.
-    pub fn detect(start: &[u8]) -> Option<NonTextFile> {
+    pub fn detect(start: &[u8]) -> Option<NonTextFileKind> {
         const COMPRESSED: [&[u8]; 5] =
             [b"PK\x03\x04", b"\x1f\x8b", b"\x28\xb5\x2f\xfd", b"\xfd7zXZ\0", b"BZh91AY&SY"];
         if is_request(start) {
-            Some(NonTextFile::AppendOnly)
+            Some(NonTextFileKind::AppendOnly)
         } else if COMPRESSED.iter().any(|magic| start.starts_with(magic)) {
-            Some(NonTextFile::Compressed)
+            Some(NonTextFileKind::Compressed)
         } else {
-            start.starts_with(b"{\"").then_some(NonTextFile::Json)
+            start.starts_with(b"{\"").then_some(NonTextFileKind::Json)
         }
     }
 }
@@ -42,11 +42,11 @@ mod tests {
 
     #[test]
     fn files_are_recognised_by_their_first_bytes() {
-        let cases: [(&[u8], Option<NonTextFile>); 9] = [
-            (b"*2\r\n$6\r\nSELECT\r\n", Some(NonTextFile::AppendOnly)),
-            (b"\x1f\x8b\x08\x00", Some(NonTextFile::Compressed)),
-            (b"PK\x03\x04", Some(NonTextFile::Compressed)),
-            (b"{\"cmd\":\"Set\"", Some(NonTextFile::Json)),
+        let cases: [(&[u8], Option<NonTextFileKind>); 9] = [
+            (b"*2\r\n$6\r\nSELECT\r\n", Some(NonTextFileKind::AppendOnly)),
+            (b"\x1f\x8b\x08\x00", Some(NonTextFileKind::Compressed)),
+            (b"PK\x03\x04", Some(NonTextFileKind::Compressed)),
+            (b"{\"cmd\":\"Set\"", Some(NonTextFileKind::Json)),
             (b"REDIS is fast", None),
             (b"* 3 eggs\r\n", None),
             (b"*\r\n", None),
@@ -54,7 +54,7 @@ mod tests {
             (b"", None),
         ];
         for (start, kind) in cases {
-            assert_eq!(NonTextFile::detect(start), kind, "{}", start.escape_ascii());
+            assert_eq!(NonTextFileKind::detect(start), kind, "{}", start.escape_ascii());
         }
     }
 }

@@ -25,13 +25,13 @@ use aryavarth::{UnixMillis, ValueTag};
 use aryavarth_types::catalog::{CatalogEntry, IndexEntry};
 use aryavarth_types::rdb::catalog_entry_from_library;
 use aryavarth_types::types::{self, ValueType};
-use aryavarth_types::validity::ValueDefect;
+use aryavarth_types::validity::ValueValidationError;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use super::{Operation, ParsedLine, collections};
 use crate::json_encoding::{
-    JsonValue, format_key_for_message, from_base64, tag_named, text_or_base64, to_base64,
+    JsonValue, format_key_for_message, from_base64, tag_from_name, text_or_base64, to_base64,
     type_name, value_to_json_fields,
 };
 use crate::store::Record;
@@ -84,13 +84,13 @@ impl<'a> JsonRecord<'a> {
         JsonRecord {
             cmd: "Set",
             value_type: type_name(tag, prefix),
-            ..JsonRecord::deadline(key, tag, expires_at)
+            ..JsonRecord::set_expiry(key, tag, expires_at)
         }
     }
 
     /// Builds a `Deadline` record, which changes or clears a key's expiry without changing its
     /// value.
-    pub fn deadline(
+    pub fn set_expiry(
         key: &'a [u8],
         tag: ValueTag,
         expires_at: Option<UnixMillis>,
@@ -163,7 +163,7 @@ impl Word {
 }
 
 /// Appends a function library or index definition as one newline-terminated line.
-pub fn write_entry(entry: &CatalogEntry, line: &mut Vec<u8>) {
+pub fn write_catalog_entry(entry: &CatalogEntry, line: &mut Vec<u8>) {
     let written = match entry {
         CatalogEntry::Library(code) => {
             let json = JsonRecord::set(b"", (ValueTag::PLAIN, code), None);
@@ -251,7 +251,7 @@ impl Line {
         let has_value = self.value.is_some() || self.value_base64.is_some();
         match self.cmd.to_ascii_lowercase().as_str() {
             "set" => {
-                let tag = self.value_type.as_deref().map_or(Ok(ValueTag::PLAIN), tag_named)?;
+                let tag = self.value_type.as_deref().map_or(Ok(ValueTag::PLAIN), tag_from_name)?;
                 let named_type =
                     self.value_type.and_then(|name| ValueType::from_name(name.as_bytes()));
                 let expires_at = self.expires_at.map(UnixMillis);
@@ -303,9 +303,11 @@ fn collection(tag: ValueTag, named: Option<ValueType>, json: Value) -> Result<Ve
 /// unchanged.
 fn stored(tag: ValueTag, named: Option<ValueType>, value: Vec<u8>) -> Result<Vec<u8>, String> {
     match (named, ValueType::from_record(tag, &value)) {
-        (Some(named), found) if found != Some(named) => Err(invalid(named, ValueDefect::Malformed)),
+        (Some(named), found) if found != Some(named) => {
+            Err(invalid(named, ValueValidationError::Malformed))
+        }
         (_, Some(found)) => {
-            types::validate_stored(tag, value).map_err(|defect| invalid(found, defect))
+            types::validate_stored_value(tag, value).map_err(|defect| invalid(found, defect))
         }
         (_, None) => Ok(value),
     }

@@ -22,8 +22,8 @@ use clap::ValueEnum;
 use clap::builder::PossibleValue;
 
 pub use collections::to_json as collection_to_json;
-pub use foreign::NonTextFile;
-pub use jsonl::{JsonRecord, write_entry};
+pub use foreign::NonTextFileKind;
+pub use jsonl::{JsonRecord, write_catalog_entry};
 pub use tsv::escape;
 
 use crate::exit::Exit;
@@ -102,7 +102,7 @@ impl ExportFormat {
 
 /// The part of a record that is lost when it is written in a given format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum LostPart {
+pub enum FormatDataLoss {
     /// The key is lost because it differs from the line number.
     Key,
     /// The key's expiry time is lost.
@@ -177,10 +177,14 @@ impl Format {
 
     /// Returns the part of `record` that would be lost by writing it as line `number` in this
     /// format.
-    pub fn lost_part(self, record: &Record, number: u64) -> Option<LostPart> {
+    pub fn detect_data_loss(self, record: &Record, number: u64) -> Option<FormatDataLoss> {
         match self {
-            Format::Lines if record.key != number.to_string().as_bytes() => Some(LostPart::Key),
-            Format::Tsv | Format::Lines if record.expires_at.is_some() => Some(LostPart::Expiry),
+            Format::Lines if record.key != number.to_string().as_bytes() => {
+                Some(FormatDataLoss::Key)
+            }
+            Format::Tsv | Format::Lines if record.expires_at.is_some() => {
+                Some(FormatDataLoss::Expiry)
+            }
             _ => None,
         }
     }

@@ -9,12 +9,12 @@ use std::rc::Rc;
 use aryavarth_client::{Address, NodeAddress};
 use aryavarth_resp::{Command, Value, cmd};
 
-use super::create::{CHECKS, INTERVAL, cluster_disabled_error, create};
+use super::create::{INTERVAL, MAX_POLLS, cluster_disabled_error, create};
 use super::failure;
 use super::options::Options;
 use crate::failure::Result;
 use crate::output::Output;
-use crate::remote::{CommandEffect, Dialect, Endpoint, ServerConnection};
+use crate::remote::{CliFlavor, CommandAccess, Endpoint, ServerConnection};
 use crate::repl::ReplyFormat;
 
 const SLOTS: usize = 16_384;
@@ -99,7 +99,7 @@ impl Survey {
     /// necessary because a new cluster rebalances its leaders, and nodes learn of each transfer at
     /// different times.
     fn once_agreed(endpoint: &Endpoint) -> Result<Survey> {
-        for _ in 1..CHECKS {
+        for _ in 1..MAX_POLLS {
             let survey = Survey::of(endpoint, nodes(endpoint)?)?;
             if survey.all_agree && survey.covers_all_slots {
                 return Ok(survey);
@@ -178,7 +178,7 @@ pub fn run(options: &Options, words: &[OsString], output: &mut Output) -> Result
 
 fn nodes(endpoint: &Endpoint) -> Result<Vec<Node>> {
     let mut link = endpoint.connect()?;
-    let reply = link.try_query(&cmd("CLUSTER").arg("NODES"), CommandEffect::Reads)?;
+    let reply = link.try_query(&cmd("CLUSTER").arg("NODES"), CommandAccess::Reads)?;
     let nodes: Vec<Node> = match &reply {
         Value::Bulk(text) => String::from_utf8_lossy(text)
             .lines()
@@ -205,8 +205,8 @@ fn call<'a>(
     output.write_line(&format!(">>> Calling {}", shown.join(" ")))?;
     for node in nodes {
         let reply = connect_to_one(endpoint, node)?
-            .try_query(&command.iter().collect::<Command>(), CommandEffect::Reads)?;
-        let reply = ReplyFormat::Formatted.format_reply(&reply, command, Dialect::RedisCli);
+            .try_query(&command.iter().collect::<Command>(), CommandAccess::Reads)?;
+        let reply = ReplyFormat::Formatted.format_reply(&reply, command, CliFlavor::RedisCli);
         output.write_bytes(format!("{}: ", node.name()).as_bytes())?;
         output.write_bytes(&reply)?;
     }
@@ -227,7 +227,7 @@ fn info(endpoint: &Endpoint, nodes: &[Node], output: &mut Output) -> Result<()> 
     let mut leaders = 0;
     for node in nodes.iter().filter(|node| !node.is_replica) {
         let mut link = connect_to_one(endpoint, node)?;
-        let count = match link.try_query(&cmd("DBSIZE"), CommandEffect::Reads)? {
+        let count = match link.try_query(&cmd("DBSIZE"), CommandAccess::Reads)? {
             Value::Integer(count) => count,
             _ => 0,
         };

@@ -7,13 +7,13 @@ use super::options::{Options, StdinArgument};
 use super::{failure, files, os_error_text};
 use crate::failure::Result;
 use crate::output::Output;
-use crate::remote::Dialect;
+use crate::remote::CliFlavor;
 use crate::repl::{BatchRunner, Printer, Session};
 
-pub fn batch<'a>(options: &Options, output: &'a mut Output) -> BatchRunner<'a> {
+pub fn batch_runner<'a>(options: &Options, output: &'a mut Output) -> BatchRunner<'a> {
     BatchRunner {
         session: Session::new(options.endpoint.clone(), options.on_moved, None),
-        printer: Printer::new(output, options.form.clone(), Dialect::RedisCli, options.on_error),
+        printer: Printer::new(output, options.form.clone(), CliFlavor::RedisCli, options.on_error),
         interval: options.interval,
     }
 }
@@ -29,7 +29,7 @@ pub fn run_single_command(options: &Options, words: &[Vec<u8>], output: &mut Out
             None => return Err(failure("Using -X option but stdin tag not match.")),
         },
     }
-    batch(options, output).repeat(&words, options.repeat)
+    batch_runner(options, output).run_repeatedly(&words, options.repeat)
 }
 
 /// Runs a script: `--eval FILE KEY … , ARGUMENT …`.
@@ -41,7 +41,7 @@ pub fn eval(options: &Options, file: &Path, words: &[Vec<u8>], output: &mut Outp
     let keys = words.iter().position(|word| word == b",").unwrap_or(words.len());
     let mut command = vec![b"EVAL".to_vec(), script, keys.to_string().into_bytes()];
     command.extend(words.iter().filter(|word| *word != b",").cloned());
-    batch(options, output).repeat(&command, options.repeat)
+    batch_runner(options, output).run_repeatedly(&command, options.repeat)
 }
 
 fn standard_input() -> Result<Vec<u8>> {

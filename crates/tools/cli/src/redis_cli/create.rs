@@ -8,12 +8,12 @@ use aryavarth_topology::status::ClusterStatus;
 use super::failure;
 use crate::failure::Result;
 use crate::output::Output;
-use crate::remote::{CommandEffect, Endpoint};
+use crate::remote::{CommandAccess, Endpoint};
 
 /// Polling interval while waiting for a new cluster to settle.
 pub(super) const INTERVAL: Duration = Duration::from_millis(200);
 /// Maximum number of polls before giving up, which amounts to two minutes.
-pub(super) const CHECKS: usize = 600;
+pub(super) const MAX_POLLS: usize = 600;
 /// The cluster is assumed to have finished splitting shards once this many consecutive polls show
 /// no topology or leader change.
 const STABLE_CHECKS: usize = 5;
@@ -52,7 +52,7 @@ fn refuse_member(node: &Endpoint) -> Result<()> {
 fn await_replicas(first: &Endpoint, count: usize) -> Result<()> {
     let mut before = None;
     let mut stable = 0;
-    for _ in 0..CHECKS {
+    for _ in 0..MAX_POLLS {
         let status = text(&ask(first, cmd("CLUSTER").arg("STATUS"))?);
         let now = serde_json::from_str(&status).ok().and_then(|status: ClusterStatus| {
             let active = status.nodes.iter().filter(|node| node.state == "active").count();
@@ -70,7 +70,7 @@ fn await_replicas(first: &Endpoint, count: usize) -> Result<()> {
 }
 
 fn ask(node: &Endpoint, command: Command) -> Result<Value> {
-    match node.connect()?.try_query(&command, CommandEffect::Reads)? {
+    match node.connect()?.try_query(&command, CommandAccess::Reads)? {
         Value::Error(error) if error.reason() == ErrorReason::ClusterDisabled => {
             Err(cluster_disabled_error(node))
         }

@@ -9,9 +9,9 @@ use super::failure;
 use super::options::Options;
 use crate::failure::Result;
 use crate::output::Output;
-use crate::remote::{CommandEffect, ServerConnection};
+use crate::remote::{CommandAccess, ServerConnection};
 use crate::repl::ReplyFormat;
-use crate::repl::words::quoted;
+use crate::repl::words::quote_bytes;
 
 /// Number of `SCAN` commands between the pauses requested with `-i`.
 const STEPS_BETWEEN_PAUSES: u64 = 100;
@@ -33,7 +33,7 @@ pub fn list(options: &Options, output: &mut Output) -> Result<()> {
     each_page(&mut link, options, |_, keys| {
         for key in keys {
             let text = match options.form {
-                ReplyFormat::Formatted => quoted(key).into_bytes(),
+                ReplyFormat::Formatted => quote_bytes(key).into_bytes(),
                 _ => key.clone(),
             };
             output.write_bytes(&text)?;
@@ -59,7 +59,7 @@ fn each_page(
         if options.count != 10 {
             scan = scan.arg("COUNT").number_arg(options.count);
         }
-        let Value::Array(reply) = checked(link.try_query(&scan, CommandEffect::Reads)?)? else {
+        let Value::Array(reply) = checked(link.try_query(&scan, CommandAccess::Reads)?)? else {
             return Err(failure("Error: unexpected reply to SCAN"));
         };
         let [Value::Bulk(next), Value::Array(found)] = &reply[..] else {
@@ -95,10 +95,10 @@ fn checked(value: Value) -> Result<Value> {
 /// Sends commands in one pipeline and returns their replies.
 fn pipeline(link: &mut ServerConnection, commands: &[Command]) -> Result<Vec<Value>> {
     let mut packed = Vec::new();
-    commands.iter().for_each(|command| command.pack_into(&mut packed));
+    commands.iter().for_each(|command| command.encode_into(&mut packed));
     link.send(&packed)
-        .map_err(|broken| link.connection_lost_error(&broken, CommandEffect::Reads))?;
-    commands.iter().map(|_| link.read_reply(CommandEffect::Reads)).collect()
+        .map_err(|broken| link.connection_lost_error(&broken, CommandAccess::Reads))?;
+    commands.iter().map(|_| link.read_reply(CommandAccess::Reads)).collect()
 }
 
 /// Running totals for the keys of one type.
@@ -113,7 +113,7 @@ struct Sample {
 /// accessed keys.
 pub fn print_top_keys(options: &Options, measure: KeyMetric, output: &mut Output) -> Result<()> {
     let mut link = options.endpoint.connect()?;
-    let Value::Integer(all) = checked(link.try_query(&cmd("DBSIZE"), CommandEffect::Reads)?)?
+    let Value::Integer(all) = checked(link.try_query(&cmd("DBSIZE"), CommandAccess::Reads)?)?
     else {
         return Err(failure("Error: unexpected reply to DBSIZE"));
     };
@@ -159,7 +159,7 @@ pub fn print_top_keys(options: &Options, measure: KeyMetric, output: &mut Output
             length += key.len();
             sampled += 1;
             if sample.largest.as_ref().is_none_or(|(largest, _)| size > *largest) {
-                let name_of_key = quoted(key);
+                let name_of_key = quote_bytes(key);
                 let unit = unit_of(measure, info);
                 output.write_line(&format!(
                     "[{percent:05.2}%] Biggest {name:<6} found so far '{name_of_key}' with {size} {unit}"
@@ -219,7 +219,7 @@ fn most_used(link: &mut ServerConnection, options: &Options, output: &mut Output
         for (key, uses) in keys.iter().zip(pipeline(link, &asked)?) {
             sampled += 1;
             if let Value::Integer(uses) = checked(uses)? {
-                hottest.push((uses, quoted(key)));
+                hottest.push((uses, quote_bytes(key)));
             }
         }
         hottest.sort_by_key(|(uses, _)| std::cmp::Reverse(*uses));

@@ -8,7 +8,7 @@ use aryavarth_resp::cmd;
 use super::options::Options;
 use crate::failure::Result;
 use crate::output::Output;
-use crate::remote::CommandEffect;
+use crate::remote::CommandAccess;
 use crate::repl::ReplyFormat;
 
 /// Time between two samples.
@@ -60,7 +60,7 @@ pub fn run(options: &Options, has_history: bool, output: &mut Output) -> Result<
     let mut began = Instant::now();
     loop {
         let sent = Instant::now();
-        link.try_query(&cmd("PING"), CommandEffect::Reads)?;
+        link.try_query(&cmd("PING"), CommandAccess::Reads)?;
         samples.add(sent.elapsed().as_millis());
         let elapsed = began.elapsed();
         if is_live {

@@ -38,7 +38,7 @@ use crate::failure::{Failure, Result};
 use crate::output::{Output, OutputStyle};
 use crate::remote::Endpoint;
 use crate::remote::dialect::{os_error_text, print_error_line};
-use crate::repl::{self, OnError, OnMoved, ReplyFormat};
+use crate::repl::{self, OnError, RedirectPolicy, ReplyFormat};
 pub use options::PASSWORD_VARIABLES;
 use options::{Mode, Options};
 
@@ -79,7 +79,7 @@ pub fn run_tool(
     };
     let repeat = cli.repeat;
     let interval = cli.interval.unwrap_or_default();
-    let on_moved = OnMoved::Follow;
+    let on_moved = RedirectPolicy::Follow;
     let on_error = OnError::Fail;
     run_mode(&Options { endpoint, form, repeat, interval, on_moved, on_error, ..tool }, output)
 }
@@ -91,7 +91,7 @@ fn run_mode(options: &Options, output: &mut Output) -> Result<()> {
             commands::run_single_command(options, words, output)
         }
         Mode::Command(_) if io::stdin().is_terminal() => prompt(options, output),
-        Mode::Command(_) => commands::batch(options, output).run_stdin_lines(),
+        Mode::Command(_) => commands::batch_runner(options, output).run_stdin_lines(),
         Mode::Eval { file, words } => commands::eval(options, file, words, output),
         Mode::Scan => keys::list(options, output),
         Mode::Largest(measure) => keys::print_top_keys(options, *measure, output),

@@ -6,15 +6,15 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use aryavarth_client::{Address, Login};
+use aryavarth_client::{Address, LoginCredentials};
 
 use super::keys::KeyMetric;
 use super::url::Url;
 use super::{failure, os_error_text, password, print_error_line, tls};
-use crate::arguments::Repeat;
+use crate::arguments::RepeatCount;
 use crate::failure::Result;
-use crate::remote::{Dialect, Endpoint, Protocol};
-use crate::repl::{OnError, OnMoved, ReplyFormat};
+use crate::remote::{CliFlavor, Endpoint, Protocol};
+use crate::repl::{OnError, RedirectPolicy, ReplyFormat};
 
 /// Environment variables that may hold the password, in order of precedence.
 pub const PASSWORD_VARIABLES: [&str; 2] = ["VALKEYCLI_AUTH", "REDISCLI_AUTH"];
@@ -70,10 +70,10 @@ pub struct Options {
     pub mode: Mode,
     pub endpoint: Endpoint,
     pub form: ReplyFormat,
-    pub repeat: Repeat,
+    pub repeat: RepeatCount,
     pub interval: Duration,
     pub from_input: Option<StdinArgument>,
-    pub on_moved: OnMoved,
+    pub on_moved: RedirectPolicy,
     pub on_error: OnError,
     pub pattern: Option<Vec<u8>>,
     pub count: u64,
@@ -110,16 +110,18 @@ impl Reader {
     fn new(arguments: Vec<OsString>) -> Reader {
         let form =
             if io::stdout().is_terminal() { ReplyFormat::Formatted } else { ReplyFormat::raw() };
-        let endpoint =
-            Endpoint { dialect: Dialect::RedisCli, ..Endpoint::plain(Address::local(), TIMEOUT) };
+        let endpoint = Endpoint {
+            dialect: CliFlavor::RedisCli,
+            ..Endpoint::plaintext(Address::local(), TIMEOUT)
+        };
         let options = Options {
             mode: Mode::Command(Vec::new()),
             endpoint,
             form,
-            repeat: Repeat::Times(1),
+            repeat: RepeatCount::Times(1),
             interval: Duration::ZERO,
             from_input: None,
-            on_moved: OnMoved::Print,
+            on_moved: RedirectPolicy::Print,
             on_error: OnError::Print,
             pattern: None,
             count: 10,
@@ -171,7 +173,7 @@ impl Reader {
         match option.to_str().unwrap_or_default() {
             "-v" | "--version" => options.mode = Mode::Version,
             "-x" => options.from_input = Some(StdinArgument::Last),
-            "-c" => options.on_moved = OnMoved::Follow,
+            "-c" => options.on_moved = RedirectPolicy::Follow,
             "-e" => options.on_error = OnError::Fail,
             "-2" => self.json_protocol = Some(Protocol::Resp2),
             "-3" => self.json_protocol = Some(Protocol::Resp3),
@@ -224,7 +226,7 @@ impl Reader {
             "--user" => self.user = Some(text(option, &value)?),
             "-r" => {
                 let times: i64 = number(option, &value)?;
-                options.repeat = times.try_into().map_or(Repeat::Forever, Repeat::Times);
+                options.repeat = times.try_into().map_or(RepeatCount::Forever, RepeatCount::Times);
             }
             "-i" => options.interval = seconds(option, &value)?,
             "-d" => self.bulk_delimiter = bytes(),
@@ -312,7 +314,7 @@ impl Reader {
         }
         options.endpoint.address = self.address;
         let user = self.user;
-        options.endpoint.login = self.password.map(|password| Login { user, password });
+        options.endpoint.login = self.password.map(|password| LoginCredentials { user, password });
         options.endpoint.tls = self.tls.config()?;
         Ok(options)
     }
@@ -414,7 +416,7 @@ mod tests {
         ] {
             let Endpoint { address, login, .. } =
                 read(&format!("--no-auth-warning {line}")).endpoint;
-            let Login { user, password } = login.unwrap();
+            let LoginCredentials { user, password } = login.unwrap();
             let found =
                 format!("{address} {:?} {user:?} {}", address.database, password.escape_ascii());
             assert_eq!(found, expected, "{line}");

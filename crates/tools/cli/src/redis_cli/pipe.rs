@@ -16,7 +16,7 @@ use super::options::Options;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::output::Output;
-use crate::remote::{CommandEffect, ServerConnection};
+use crate::remote::{CommandAccess, ServerConnection};
 
 /// Maximum number of bytes read from standard input at a time.
 const CHUNK: usize = 64 << 10;
@@ -54,7 +54,7 @@ struct Transfer {
 pub fn run(options: &Options, output: &mut Output) -> Result<()> {
     let mut link = options.endpoint.connect()?;
     let prepared = link.connection().get_ref().set_nonblocking();
-    prepared.map_err(|error| link.connection_lost_error(&error.into(), CommandEffect::Reads))?;
+    prepared.map_err(|error| link.connection_lost_error(&error.into(), CommandAccess::Reads))?;
     let mut transfer = Transfer {
         link,
         unsent: Vec::new(),
@@ -103,7 +103,7 @@ impl Transfer {
                 Ok(_) => {}
                 Err(ConnectionError::Timeout) => return Ok(false),
                 Err(broken) => {
-                    return Err(self.link.connection_lost_error(&broken, CommandEffect::Writes));
+                    return Err(self.link.connection_lost_error(&broken, CommandAccess::Writes));
                 }
             }
             self.replies += 1;
@@ -129,7 +129,7 @@ impl Transfer {
             Ok(()) => Sent::All,
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => Sent::Part,
             Err(error) => {
-                return Err(self.link.connection_lost_error(&error.into(), CommandEffect::Writes));
+                return Err(self.link.connection_lost_error(&error.into(), CommandAccess::Writes));
             }
         };
         Ok(())
@@ -169,7 +169,7 @@ impl Transfer {
             // Terminate the last input line in case it lacks a newline. Otherwise it would absorb
             // the `ECHO` of the end marker.
             self.unsent.extend_from_slice(b"\r\n");
-            cmd("ECHO").arg(mark).pack_into(&mut self.unsent);
+            cmd("ECHO").arg(mark).encode_into(&mut self.unsent);
         }
         Ok(Ready::Input)
     }

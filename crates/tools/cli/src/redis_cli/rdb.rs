@@ -11,7 +11,7 @@ use super::options::Options;
 use super::{failure, files, print_error_line};
 use crate::failure::Result;
 use crate::output::Output;
-use crate::remote::{CommandEffect, Dialect, ServerConnection};
+use crate::remote::{CliFlavor, CommandAccess, ServerConnection};
 use crate::repl::ReplyFormat;
 
 /// Length in bytes of the marker that terminates an RDB transfer of unknown size.
@@ -57,8 +57,8 @@ pub fn print_replication_stream(options: &Options, output: &mut Output) -> Resul
     loop {
         let value = link
             .receive()
-            .map_err(|broken| link.connection_lost_error(&broken, CommandEffect::Reads))?;
-        output.write_bytes(&ReplyFormat::Csv.format_reply(&value, &[], Dialect::RedisCli))?;
+            .map_err(|broken| link.connection_lost_error(&broken, CommandAccess::Reads))?;
+        output.write_bytes(&ReplyFormat::Csv.format_reply(&value, &[], CliFlavor::RedisCli))?;
         output.flush()?;
     }
 }
@@ -66,7 +66,7 @@ pub fn print_replication_stream(options: &Options, output: &mut Output) -> Resul
 /// Sends `REPLCONF name value`, and returns whether the server accepted it.
 fn announce(link: &mut ServerConnection, name: &str, value: &str) -> Result<bool> {
     print_error_line(&format!("sending REPLCONF {name} {value}"));
-    let reply = link.try_query(&cmd("REPLCONF").arg(name).arg(value), CommandEffect::Reads)?;
+    let reply = link.try_query(&cmd("REPLCONF").arg(name).arg(value), CommandAccess::Reads)?;
     if let Value::Error(error) = &reply {
         print_error_line(&format!("REPLCONF {name} error: {error}"));
     }
@@ -75,7 +75,7 @@ fn announce(link: &mut ServerConnection, name: &str, value: &str) -> Result<bool
 
 fn begin(link: &mut ServerConnection) -> Result<RdbLength> {
     link.send(b"SYNC\r\n")
-        .map_err(|broken| link.connection_lost_error(&broken, CommandEffect::Reads))?;
+        .map_err(|broken| link.connection_lost_error(&broken, CommandAccess::Reads))?;
     let line = match link.connection().read_nonempty_line() {
         Ok(line) => line,
         Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => String::new(),

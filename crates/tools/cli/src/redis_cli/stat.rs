@@ -9,7 +9,7 @@ use super::failure;
 use super::options::Options;
 use crate::failure::Result;
 use crate::output::Output;
-use crate::remote::CommandEffect;
+use crate::remote::CommandAccess;
 
 const HEADER: &str = "\
 ------- data ------ --------------------- load -------------------- - child -
@@ -25,7 +25,7 @@ pub fn run(options: &Options, output: &mut Output) -> Result<()> {
     let mut number = 0_u64;
     let mut before = None;
     loop {
-        let info = match link.try_query(&cmd("INFO"), CommandEffect::Reads)? {
+        let info = match link.try_query(&cmd("INFO"), CommandAccess::Reads)? {
             Value::Error(error) => return Err(failure(format!("ERROR: {error}"))),
             reply => Info::from_reply(&reply)
                 .ok_or_else(|| failure("ERROR: unexpected reply to INFO"))?,

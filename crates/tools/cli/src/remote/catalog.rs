@@ -5,11 +5,11 @@ use std::slice;
 use aryavarth::limits::MAX_VALUE_LENGTH;
 use aryavarth_client::Info;
 use aryavarth_resp::{Command, ErrorReason, ErrorReply, Value, cmd};
-use aryavarth_types::catalog::{CatalogEntry, IfExists, IndexEntry};
+use aryavarth_types::catalog::{CatalogEntry, ConflictPolicy, IndexEntry};
 use aryavarth_types::rdb;
 
 use super::kind::ServerKind;
-use super::link::{CommandEffect, ServerConnection};
+use super::link::{CommandAccess, ServerConnection};
 use super::replies::{expect_array, expect_bytes, failure_from_reply, unexpected_reply_error};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
@@ -17,7 +17,7 @@ use crate::store::AddEntryOutcome;
 
 /// Fetches the server's function libraries. On Redis, some of them may encode index definitions.
 /// Versions before Redis 7 have none.
-pub fn libraries(link: &mut ServerConnection) -> Result<Vec<CatalogEntry>> {
+pub fn fetch_libraries(link: &mut ServerConnection) -> Result<Vec<CatalogEntry>> {
     let Some(reply) = ask_if_known(link, &dump_functions())? else {
         return Ok(Vec::new());
     };
@@ -29,7 +29,7 @@ pub fn libraries(link: &mut ServerConnection) -> Result<Vec<CatalogEntry>> {
 
 /// Fetches the server's search index definitions. The result is empty for Redis, which cannot dump
 /// them.
-pub fn indexes(link: &mut ServerConnection) -> Result<Vec<CatalogEntry>> {
+pub fn fetch_indexes(link: &mut ServerConnection) -> Result<Vec<CatalogEntry>> {
     let Some(reply) = ask_if_known(link, &cmd("FT._DUMP"))? else { return Ok(Vec::new()) };
     let entry = |value: Value| {
         let index = IndexEntry::from_arguments(value.elements().iter().filter_map(Value::bytes));
@@ -45,15 +45,17 @@ pub fn indexes(link: &mut ServerConnection) -> Result<Vec<CatalogEntry>> {
 pub(super) fn add(
     link: &mut ServerConnection,
     entry: &CatalogEntry,
-    if_exists: IfExists,
+    if_exists: ConflictPolicy,
 ) -> Result<AddEntryOutcome> {
     let is_conflict = |error: &ErrorReply| match error.reason() {
-        ErrorReason::AlreadyExists => if_exists == IfExists::Refuse,
+        ErrorReason::AlreadyExists => if_exists == ConflictPolicy::Refuse,
         ErrorReason::IndexNameTaken => true,
         _ => false,
     };
     if let CatalogEntry::Index(index) = entry {
-        match link.ask_awaiting_leader(&index.command(if_exists), CommandEffect::Writes)? {
+        match link
+            .query_with_leader_retry(&index.restore_command(if_exists), CommandAccess::Writes)?
+        {
             Value::Error(error) if is_unknown_command(&error) => {}
             Value::Error(error) if is_conflict(&error) => return Ok(AddEntryOutcome::NameIsTaken),
             Value::Error(error) => return Err(failure_from_reply(&error, link.endpoint())),
@@ -62,11 +64,13 @@ pub(super) fn add(
     }
     let payload = rdb::encode_functions(slice::from_ref(entry));
     let restore = cmd("FUNCTION").arg("RESTORE").arg(payload).arg(if_exists.keyword());
-    match link.ask_awaiting_leader(&restore, CommandEffect::Writes)? {
+    match link.query_with_leader_retry(&restore, CommandAccess::Writes)? {
         Value::Error(error) if !is_conflict(&error) => {
             Err(failure_from_reply(&error, link.endpoint()))
         }
-        Value::Error(_) if !libraries(link)?.contains(entry) => Ok(AddEntryOutcome::NameIsTaken),
+        Value::Error(_) if !fetch_libraries(link)?.contains(entry) => {
+            Ok(AddEntryOutcome::NameIsTaken)
+        }
         _ => Ok(AddEntryOutcome::Yes),
     }
 }
@@ -74,7 +78,7 @@ pub(super) fn add(
 /// Sends `command`, and returns `None` if the server does not implement it. Any other error is a
 /// failure, because it could conceal existing catalog entries.
 fn ask_if_known(link: &mut ServerConnection, command: &Command) -> Result<Option<Value>> {
-    match link.try_query(command, CommandEffect::Reads)? {
+    match link.try_query(command, CommandAccess::Reads)? {
         Value::Error(error) if is_unknown_command(&error) && !has_catalog(link, command) => {
             Ok(None)
         }

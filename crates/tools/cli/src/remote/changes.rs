@@ -15,8 +15,8 @@ use std::collections::HashSet;
 
 use aryavarth_resp::{ErrorKind, ErrorReply, Value, cmd};
 
-use super::cluster::Leaders;
-use super::link::{CommandEffect, ServerConnection};
+use super::cluster::SlotLeaders;
+use super::link::{CommandAccess, ServerConnection};
 use super::replies::{expect_bytes, failure_from_reply};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
@@ -28,7 +28,7 @@ const MANY_BYTES: usize = 16 << 20;
 
 /// Tracks changed keys on a server, or on all leaders of a cluster.
 pub struct ChangeTracker {
-    leaders: Option<Leaders>,
+    leaders: Option<SlotLeaders>,
     pub nodes: Vec<TrackedNode>,
 }
 
@@ -58,9 +58,9 @@ impl ChangeTracker {
     /// Starts tracking changes on the server that `link` is connected to, or on all leaders of its
     /// cluster.
     pub fn watch(link: &mut ServerConnection) -> Result<ChangeTracker> {
-        let leaders = Leaders::wait_for_all_leaders(link)?;
+        let leaders = SlotLeaders::wait_for_all_leaders(link)?;
         let links = match &leaders {
-            None => vec![link.open_another()?],
+            None => vec![link.open_second_connection()?],
             Some(leaders) => leaders
                 .addresses()
                 .iter()
@@ -73,8 +73,8 @@ impl ChangeTracker {
 
     /// Receives the notifications for all writes acknowledged before this call. Fails if some of
     /// the changes cannot be determined.
-    pub fn collect(&mut self) -> Result<()> {
-        self.nodes.iter_mut().try_for_each(TrackedNode::collect)
+    pub fn receive_notifications(&mut self) -> Result<()> {
+        self.nodes.iter_mut().try_for_each(TrackedNode::receive_notifications)
     }
 
     /// Returns whether so many keys have changed that they should be copied now to limit memory
@@ -86,11 +86,13 @@ impl ChangeTracker {
 
     /// Fails if any shard has changed leader since tracking began, because writes on the new leader
     /// may have been missed.
-    pub fn check_leaders(&mut self) -> Result<()> {
+    pub fn check_leaders_unchanged(&mut self) -> Result<()> {
         let (Some(before), Some(node)) = (&self.leaders, self.nodes.first_mut()) else {
             return Ok(());
         };
-        if Leaders::fetch(node.reader()?)?.is_some_and(|now| now.agrees_with(before)) {
+        if SlotLeaders::fetch(node.read_connection()?)?
+            .is_some_and(|now| now.has_same_leaders(before))
+        {
             return Ok(());
         }
         let text = "leaders have changed meanwhile, so writes may be missing: try again";
@@ -98,8 +100,8 @@ impl ChangeTracker {
     }
 
     /// Fails if a node that does not support key tracking has received writes.
-    pub fn check_statistics(&mut self) -> Result<()> {
-        self.nodes.iter_mut().try_for_each(TrackedNode::check_statistics)
+    pub fn check_no_untracked_writes(&mut self) -> Result<()> {
+        self.nodes.iter_mut().try_for_each(TrackedNode::check_no_untracked_writes)
     }
 
     /// Returns the total number of write commands executed, or `None` if any node does not report
@@ -107,7 +109,7 @@ impl ChangeTracker {
     pub fn write_command_count(&mut self) -> Result<Option<u64>> {
         let mut sum = Some(0);
         for node in &mut self.nodes {
-            sum = match DetectionMethod::without_tracking(node.reader()?)? {
+            sum = match DetectionMethod::without_tracking(node.read_connection()?)? {
                 DetectionMethod::Statistics { calls, .. } => sum.map(|sum| sum + calls),
                 _ => None,
             };
@@ -119,7 +121,7 @@ impl ChangeTracker {
     pub fn expired_key_count(&mut self) -> Result<Option<u64>> {
         let mut sum = Some(0);
         for node in &mut self.nodes {
-            let info = info(node.reader()?, "stats")?;
+            let info = info(node.read_connection()?, "stats")?;
             let lines = info.as_deref().unwrap_or_default().lines();
             let expired = lines.filter_map(|line| line.strip_prefix("expired_keys:")).next();
             let expired = expired.and_then(|number| number.trim().parse::<u64>().ok());
@@ -132,10 +134,10 @@ impl ChangeTracker {
 impl TrackedNode {
     fn begin(mut link: ServerConnection) -> Result<TrackedNode> {
         // Switch to RESP3, which is required to receive push messages on the same connection.
-        let hello = link.try_query(&cmd("HELLO").number_arg(3), CommandEffect::Reads)?;
+        let hello = link.try_query(&cmd("HELLO").number_arg(3), CommandAccess::Reads)?;
         let track = cmd("CLIENT").arg("TRACKING").arg("ON").arg("BCAST");
         let tracks = !matches!(hello, Value::Error(_))
-            && link.try_query(&track, CommandEffect::Reads)?.is_ok();
+            && link.try_query(&track, CommandAccess::Reads)?.is_ok();
         let means = if tracks {
             DetectionMethod::Tracking
         } else {
@@ -145,17 +147,17 @@ impl TrackedNode {
         Ok(TrackedNode { link, means, keys, bytes: 0, is_flushed: false, reader: None })
     }
 
-    fn collect(&mut self) -> Result<()> {
+    fn receive_notifications(&mut self) -> Result<()> {
         if !matches!(self.means, DetectionMethod::Tracking) {
             return Ok(());
         }
         // Send two `PING`s. The server pushes invalidations at the end of an event loop iteration,
         // so some may arrive after the first reply, but all arrive before the second.
         for _ in 0..2 {
-            let ping = cmd("PING").packed();
+            let ping = cmd("PING").to_resp_bytes();
             self.link
                 .send(&ping)
-                .map_err(|broken| self.link.connection_lost_error(&broken, CommandEffect::Reads))?;
+                .map_err(|broken| self.link.connection_lost_error(&broken, CommandAccess::Reads))?;
             loop {
                 match self.link.receive() {
                     Ok(Value::Push { kind, data }) if kind == "invalidate" => {
@@ -164,7 +166,7 @@ impl TrackedNode {
                     Ok(Value::Push { .. }) => {}
                     Ok(_) => break,
                     Err(broken) => {
-                        return Err(self.link.connection_lost_error(&broken, CommandEffect::Reads));
+                        return Err(self.link.connection_lost_error(&broken, CommandAccess::Reads));
                     }
                 }
             }
@@ -195,27 +197,27 @@ impl TrackedNode {
         std::mem::take(&mut self.keys).into_iter().collect()
     }
 
-    /// Takes ownership of the [`reader`](TrackedNode::reader) connection. Return it afterwards with
-    /// `return_reader`.
-    pub fn take_reader(&mut self) -> Result<ServerConnection> {
-        self.reader()?;
+    /// Takes ownership of the [`read_connection`](TrackedNode::read_connection) connection. Return it afterwards with
+    /// `restore_read_connection`.
+    pub fn take_read_connection(&mut self) -> Result<ServerConnection> {
+        self.read_connection()?;
         Ok(self.reader.take().expect("it was opened"))
     }
 
-    pub fn return_reader(&mut self, link: ServerConnection) {
+    pub fn restore_read_connection(&mut self, link: ServerConnection) {
         self.reader = Some(link);
     }
 
     /// Returns the connection used for reading keys, opening it if necessary.
-    pub fn reader(&mut self) -> Result<&mut ServerConnection> {
+    pub fn read_connection(&mut self) -> Result<&mut ServerConnection> {
         // Reconnect if necessary, because the server may have closed an idle connection.
         if self.reader.as_ref().is_none_or(ServerConnection::is_closed) {
-            self.reader = Some(self.link.open_another()?);
+            self.reader = Some(self.link.open_second_connection()?);
         }
         Ok(self.reader.as_mut().expect("it was opened"))
     }
 
-    fn check_statistics(&mut self) -> Result<()> {
+    fn check_no_untracked_writes(&mut self) -> Result<()> {
         let name = self.link.name().to_owned();
         match &self.means {
             DetectionMethod::Tracking => Ok(()),
@@ -241,7 +243,7 @@ impl TrackedNode {
 
 impl DetectionMethod {
     fn without_tracking(link: &mut ServerConnection) -> Result<DetectionMethod> {
-        let Value::Array(commands) = link.try_query(&cmd("COMMAND"), CommandEffect::Reads)? else {
+        let Value::Array(commands) = link.try_query(&cmd("COMMAND"), CommandAccess::Reads)? else {
             return Ok(DetectionMethod::Nothing);
         };
         let mut writes = HashSet::new();
@@ -285,7 +287,7 @@ fn write_calls(link: &mut ServerConnection, writes: &HashSet<String>) -> Result<
 
 /// Fetches one section of `INFO`. Returns `None` if the server rejects the request.
 fn info(link: &mut ServerConnection, section: &str) -> Result<Option<String>> {
-    match link.try_query(&cmd("INFO").arg(section), CommandEffect::Reads)? {
+    match link.try_query(&cmd("INFO").arg(section), CommandAccess::Reads)? {
         Value::Error(error) if is_permanent(&error) => Ok(None),
         Value::Error(error) => Err(failure_from_reply(&error, link.endpoint())),
         reply => {

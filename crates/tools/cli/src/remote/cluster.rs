@@ -6,27 +6,27 @@ use aryavarth_topology::Slot;
 
 use super::endpoint::Endpoint;
 use super::kind::ServerKind;
-use super::link::{CommandEffect, ServerConnection};
+use super::link::{CommandAccess, ServerConnection};
 use super::replies::failure_from_reply;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::store::IterationControl;
 
 /// Maps each hash slot to the address of its leader.
-pub struct Leaders {
+pub struct SlotLeaders {
     places: Vec<NodeAddress>,
     /// For each slot, the index of its leader in the list of addresses.
     owners: Vec<usize>,
 }
 
-impl Leaders {
+impl SlotLeaders {
     /// Fetches the slot leaders known to the connected node. Returns `None` if the server is not
     /// part of a cluster.
     ///
     /// # Errors
     /// Fails with [`Exit::Unreachable`] if some slots have no leader, and with [`Exit::Refused`] if
     /// the user lacks permission.
-    pub fn fetch(link: &mut ServerConnection) -> Result<Option<Leaders>> {
+    pub fn fetch(link: &mut ServerConnection) -> Result<Option<SlotLeaders>> {
         let reply = ask_slots(link)?;
         let ranges = match &reply {
             Value::Array(_) => SlotRange::parse_all(&reply),
@@ -37,7 +37,7 @@ impl Leaders {
             }
             _ => return Ok(None),
         };
-        let mut leaders = Leaders { places: Vec::new(), owners: Vec::new() };
+        let mut leaders = SlotLeaders { places: Vec::new(), owners: Vec::new() };
         let mut owners = vec![None; usize::from(Slot::COUNT)];
         for SlotRange { first, last, leader, .. } in ranges {
             let (Ok(first), Ok(last)) = (usize::try_from(first), usize::try_from(last)) else {
@@ -61,9 +61,9 @@ impl Leaders {
         }
     }
 
-    /// Fetches the slot leaders like [`fetch`](Leaders::fetch), but waits until every slot has a
+    /// Fetches the slot leaders like [`fetch`](SlotLeaders::fetch), but waits until every slot has a
     /// reachable leader.
-    pub fn wait_for_all_leaders(link: &mut ServerConnection) -> Result<Option<Leaders>> {
+    pub fn wait_for_all_leaders(link: &mut ServerConnection) -> Result<Option<SlotLeaders>> {
         retry_across_failovers(link, |link, _| reachable(link))
     }
 
@@ -76,8 +76,8 @@ impl Leaders {
     }
 
     /// Returns whether every slot has the same leader as in `other`.
-    pub(super) fn agrees_with(&self, other: &Leaders) -> bool {
-        let places = |leaders: &Leaders| {
+    pub(super) fn has_same_leaders(&self, other: &SlotLeaders) -> bool {
+        let places = |leaders: &SlotLeaders| {
             leaders.owners.iter().map(|owner| leaders.places[*owner].clone()).collect::<Vec<_>>()
         };
         places(self) == places(other)
@@ -97,7 +97,7 @@ impl Leaders {
 /// Sends `CLUSTER SLOTS` and returns the reply. If it succeeds, the connection is also marked as a
 /// cluster-aware client.
 fn ask_slots(link: &mut ServerConnection) -> Result<Value> {
-    let reply = link.try_query(&cmd("CLUSTER").arg("SLOTS"), CommandEffect::Reads)?;
+    let reply = link.try_query(&cmd("CLUSTER").arg("SLOTS"), CommandAccess::Reads)?;
     if matches!(reply, Value::Array(_)) {
         link.declare_cluster_support()?;
     }
@@ -107,7 +107,7 @@ fn ask_slots(link: &mut ServerConnection) -> Result<Value> {
 /// Returns whether the server is part of a cluster. Uses `HELLO`, which every user is allowed to
 /// run.
 fn is_cluster_node(link: &mut ServerConnection) -> Result<bool> {
-    let Value::Array(fields) = link.try_query(&cmd("HELLO"), CommandEffect::Reads)? else {
+    let Value::Array(fields) = link.try_query(&cmd("HELLO"), CommandAccess::Reads)? else {
         return Ok(false);
     };
     let bulk = |value: &Value, text: &str| {
@@ -118,9 +118,9 @@ fn is_cluster_node(link: &mut ServerConnection) -> Result<bool> {
 }
 
 /// Fetches the leaders of all slots, and fails if any of them is unreachable.
-fn reachable(link: &mut ServerConnection) -> Result<Option<Leaders>> {
-    let leaders = Leaders::fetch(link)?;
-    for place in leaders.iter().flat_map(Leaders::addresses) {
+fn reachable(link: &mut ServerConnection) -> Result<Option<SlotLeaders>> {
+    let leaders = SlotLeaders::fetch(link)?;
+    for place in leaders.iter().flat_map(SlotLeaders::addresses) {
         link.connect_to_node(place)?;
     }
     Ok(leaders)
@@ -133,7 +133,7 @@ fn known_nodes(link: &mut ServerConnection) -> Result<Vec<NodeAddress>> {
         // A replicated server has no slots but can still fail over, so distinguish it from a
         // standalone server.
         let info =
-            Info::from_reply(&link.try_query(&cmd("INFO").arg("server"), CommandEffect::Reads)?);
+            Info::from_reply(&link.try_query(&cmd("INFO").arg("server"), CommandAccess::Reads)?);
         if info.as_ref().map(ServerKind::from_info) != Some(ServerKind::Cluster) {
             return Ok(Vec::new());
         }
@@ -199,8 +199,8 @@ pub fn for_each_leader(
 
 /// Fails if the connected node's view of the leaders differs from `leaders`. Only the node itself
 /// knows for certain which shards it is serving.
-fn confirm(link: &mut ServerConnection, leaders: &Leaders) -> Result<()> {
-    if Leaders::fetch(link)?.is_some_and(|now| now.agrees_with(leaders)) {
+fn confirm(link: &mut ServerConnection, leaders: &SlotLeaders) -> Result<()> {
+    if SlotLeaders::fetch(link)?.is_some_and(|now| now.has_same_leaders(leaders)) {
         return Ok(());
     }
     let text = "leaders have changed meanwhile, so keys may be missing: try again";

@@ -16,14 +16,14 @@
 
 use std::collections::BTreeSet;
 
-use aryavarth_client::{RETRY_DELAY, moved_to};
+use aryavarth_client::{RETRY_DELAY, parse_moved_target};
 use aryavarth_resp::{ErrorKind, ErrorReply, Value};
-use aryavarth_types::catalog::{CatalogEntry, IfExists};
+use aryavarth_types::catalog::{CatalogEntry, ConflictPolicy};
 
-use super::cluster::Leaders;
-use super::ingest::{PayloadFormat, command};
-use super::link::{CommandEffect, ServerConnection};
-use super::replies::rejected_write;
+use super::cluster::SlotLeaders;
+use super::ingest::{PayloadFormat, build_write_command};
+use super::link::{CommandAccess, ServerConnection};
+use super::replies::describe_rejected_write;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::formats::Operation;
@@ -33,7 +33,7 @@ use crate::store::{AddEntryOutcome, Batch, BatchOutcome, RejectedRecord};
 const MAX_TRIES: usize = 100;
 
 pub struct ClusterIngest {
-    leaders: Leaders,
+    leaders: SlotLeaders,
     /// A connection to each leader.
     links: Vec<ServerConnection>,
     payloads: PayloadFormat,
@@ -58,7 +58,7 @@ impl ClusterIngest {
     /// Starts a bulk load into the cluster that `link` is connected to. Returns `None` if the
     /// server is not part of a cluster.
     pub fn connect(link: &mut ServerConnection) -> Result<Option<ClusterIngest>> {
-        let Some(leaders) = Leaders::fetch(link)? else { return Ok(None) };
+        let Some(leaders) = SlotLeaders::fetch(link)? else { return Ok(None) };
         let open = leaders.addresses().iter().map(|place| link.connect_to_node(place));
         let links = open.collect::<Result<_>>()?;
         let payloads = PayloadFormat::detect(link);
@@ -71,10 +71,10 @@ impl ClusterIngest {
     }
 
     /// Adds a function library or index definition on every leader. No batch may be in flight.
-    pub fn add_entry(
+    pub fn add_catalog_entry(
         &mut self,
         entry: &CatalogEntry,
-        if_exists: IfExists,
+        if_exists: ConflictPolicy,
     ) -> Result<AddEntryOutcome> {
         for link in &mut self.links {
             if super::catalog::add(link, entry, if_exists)? == AddEntryOutcome::NameIsTaken {
@@ -90,11 +90,11 @@ impl ClusterIngest {
         let mut packed = vec![Vec::new(); self.links.len()];
         for operation in batch.operations() {
             let owner = self.leaders.leader_index(operation.key());
-            command(operation, self.payloads).pack_into(&mut packed[owner]);
+            build_write_command(operation, self.payloads).encode_into(&mut packed[owner]);
         }
         let send = |(link, packed): (&mut ServerConnection, Vec<u8>)| {
             let sent = if packed.is_empty() { Ok(()) } else { link.send(&packed) };
-            sent.err().map(|broken| link.connection_lost_error(&broken, CommandEffect::Writes))
+            sent.err().map(|broken| link.connection_lost_error(&broken, CommandAccess::Writes))
         };
         let broken = self.links.iter_mut().zip(packed).map(send).collect();
         self.sent = Some(Sent { batch, broken });
@@ -116,13 +116,13 @@ impl ClusterIngest {
         };
         refused.sort_by_key(|record| record.before);
         let records = batch.len() as u64;
-        let bytes = batch.bytes();
+        let bytes = batch.size_bytes();
         let is_alone = records == 1;
         let result = result.map(|()| refused).map_err(|failure| {
             if is_alone {
                 failure
             } else {
-                failure.after_partial_progress("an unknown part of its batch")
+                failure.with_partial_progress("an unknown part of its batch")
             }
         });
         Some(BatchOutcome { records, bytes, result })
@@ -141,13 +141,14 @@ impl ClusterIngest {
                 continue;
             }
             let link = &mut self.links[owner];
-            match link.read_reply(CommandEffect::Writes) {
+            match link.read_reply(CommandAccess::Writes) {
                 Ok(Value::Error(error)) if is_transient(&error) => {
                     keys.insert(operation.key());
                     unwritten.postponed.push((number, operation));
                 }
                 Ok(Value::Error(error)) => {
-                    let record = rejected_write(number, operation, &error, link.endpoint());
+                    let record =
+                        describe_rejected_write(number, operation, &error, link.endpoint());
                     unwritten.refused.push(record);
                 }
                 // This write succeeded, but an earlier write to the same key will be retried, so
@@ -174,10 +175,11 @@ impl ClusterIngest {
             let owner = self.leaders.leader_index(operation.key());
             let link = &mut self.links[owner];
             let failure = match link
-                .query_leader(&command(operation, self.payloads), CommandEffect::Writes)
+                .query_leader(&build_write_command(operation, self.payloads), CommandAccess::Writes)
             {
                 Ok(Value::Error(error)) => {
-                    let record = rejected_write(number, operation, &error, link.endpoint());
+                    let record =
+                        describe_rejected_write(number, operation, &error, link.endpoint());
                     if !record.failure.has_exit_code(Exit::Unreachable) {
                         return Ok(Some(record));
                     }
@@ -207,6 +209,6 @@ impl ClusterIngest {
 /// Returns whether the error is transient, meaning that the write was not applied and can be
 /// retried.
 fn is_transient(error: &ErrorReply) -> bool {
-    moved_to(error).is_some()
+    parse_moved_target(error).is_some()
         || matches!(error.kind(), ErrorKind::TryAgain | ErrorKind::ClusterDown | ErrorKind::Loading)
 }

@@ -6,13 +6,13 @@ use std::io::{self, Write};
 use aryavarth_client::{ConnectError, ConnectionError};
 
 use super::endpoint::Endpoint;
-use super::link::{CommandEffect, ServerConnection};
+use super::link::{CommandAccess, ServerConnection};
 use crate::exit::Exit;
 use crate::failure::Failure;
 
 /// Selects whether connections and output follow the conventions of `aryavarth` or `redis-cli`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Dialect {
+pub enum CliFlavor {
     /// Native behavior, in which failures carry hints and distinct exit codes.
     Aryavarth,
     /// Emulates `redis-cli`: errors use the wording that scripts search for, the connection stays
@@ -20,15 +20,15 @@ pub enum Dialect {
     RedisCli,
 }
 
-impl Dialect {
+impl CliFlavor {
     /// Builds the error for a failed connection attempt.
     pub(super) fn connect_error(self, endpoint: &Endpoint, error: &ConnectError) -> Failure {
         match (self, error) {
-            (Dialect::Aryavarth, ConnectError::Tcp(error)) => without_socket(endpoint, error),
-            (Dialect::Aryavarth, ConnectError::Handshake(error)) => {
+            (CliFlavor::Aryavarth, ConnectError::Tcp(error)) => without_socket(endpoint, error),
+            (CliFlavor::Aryavarth, ConnectError::Handshake(error)) => {
                 without_handshake(endpoint, error)
             }
-            (Dialect::RedisCli, ConnectError::Tcp(error) | ConnectError::Handshake(error)) => {
+            (CliFlavor::RedisCli, ConnectError::Tcp(error) | ConnectError::Handshake(error)) => {
                 let address = &endpoint.address;
                 let reason = os_error_text(error);
                 Failure::new(
@@ -44,9 +44,9 @@ impl Dialect {
         self,
         link: &ServerConnection,
         broken: &ConnectionError,
-        effect: CommandEffect,
+        effect: CommandAccess,
     ) -> Failure {
-        if self == Dialect::Aryavarth {
+        if self == CliFlavor::Aryavarth {
             return without_reply(link, broken, effect);
         }
         let reason = match broken {
@@ -74,7 +74,7 @@ pub fn print_error_line(text: &str) {
 fn without_reply(
     link: &ServerConnection,
     broken: &ConnectionError,
-    effect: CommandEffect,
+    effect: CommandAccess,
 ) -> Failure {
     let name = link.name();
     let endpoint = link.endpoint();
@@ -91,14 +91,14 @@ fn without_reply(
     let may_need_tls = endpoint.tls.is_none()
         && match broken {
             ConnectionError::Invalid(_) => true,
-            ConnectionError::Closed => !link.has_answered(),
+            ConnectionError::Closed => !link.has_received_reply(),
             ConnectionError::Timeout | ConnectionError::Io(_) => false,
         };
     match effect {
-        CommandEffect::Reads if may_need_tls => Failure::new(Exit::Unreachable, message)
-            .with_hint_for(Exit::Unreachable, endpoint.advice_to_add_tls()),
-        CommandEffect::Reads => Failure::new(Exit::Unreachable, message),
-        CommandEffect::Writes => Failure::new(
+        CommandAccess::Reads if may_need_tls => Failure::new(Exit::Unreachable, message)
+            .with_hint_for(Exit::Unreachable, endpoint.enable_tls_hint()),
+        CommandAccess::Reads => Failure::new(Exit::Unreachable, message),
+        CommandAccess::Writes => Failure::new(
             Exit::OutcomeUnknown,
             format!("{message}; the write may or may not be applied"),
         ),
@@ -128,7 +128,7 @@ fn without_handshake(endpoint: &Endpoint, error: &io::Error) -> Failure {
     };
     let cause = error.get_ref().and_then(|error| error.downcast_ref::<rustls::Error>());
     let advice = match cause {
-        None | Some(rustls::Error::InvalidMessage(_)) => endpoint.advice_to_omit_tls(),
+        None | Some(rustls::Error::InvalidMessage(_)) => endpoint.disable_tls_hint(),
         // Match on the message text, because `rustls` has no error variant for this case.
         Some(rustls::Error::InvalidCertificate(_)) if detail.contains("CaUsedAsEndEntity") => {
             "the server's certificate is that of an authority, as `openssl req -x509` makes it by \

@@ -5,13 +5,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_client::{Address, Login, NodeAddress, TlsClientSettings};
+use aryavarth_client::{Address, LoginCredentials, NodeAddress, TlsClientSettings};
 use rustls::ClientConfig;
 
 use super::certificates;
-use super::dialect::Dialect;
+use super::dialect::CliFlavor;
 use super::link::ServerConnection;
-use super::race::{FirstResponder, first_to_answer};
+use super::race::{ConnectRaceResult, connect_to_any};
 use crate::arguments::ConnectionArgs;
 use crate::command_line::CommandLine;
 use crate::exit::Exit;
@@ -35,7 +35,7 @@ pub enum EndpointOrigin {
 
 /// What to do when the server closes the connection before replying to a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OnClose {
+pub enum DisconnectPolicy {
     Fail,
     /// Resend the command on a new connection. Use this only for idempotent commands.
     Repeat,
@@ -56,23 +56,23 @@ pub struct Endpoint {
     pub address: Address,
     /// Other nodes of the same cluster, tried if the primary address is unreachable.
     pub others: Vec<NodeAddress>,
-    pub login: Option<Login>,
+    pub login: Option<LoginCredentials>,
     pub tls: Option<TlsClientSettings>,
     /// How long to wait for each reply.
     pub timeout: Duration,
     /// Output style for warnings about unresponsive nodes.
     pub style: OutputStyle,
     pub protocol: Protocol,
-    pub dialect: Dialect,
+    pub dialect: CliFlavor,
     pub named_by: EndpointOrigin,
-    pub on_close: OnClose,
+    pub on_close: DisconnectPolicy,
     /// The authentication and TLS options to repeat in suggested command lines.
     pub options: Vec<(&'static str, Option<OsString>)>,
 }
 
 impl Endpoint {
     /// Creates an endpoint that uses neither authentication nor TLS.
-    pub fn plain(address: Address, timeout: Duration) -> Endpoint {
+    pub fn plaintext(address: Address, timeout: Duration) -> Endpoint {
         Endpoint {
             address,
             others: Vec::new(),
@@ -81,9 +81,9 @@ impl Endpoint {
             timeout,
             style: OutputStyle::Text,
             protocol: Protocol::Resp2,
-            dialect: Dialect::Aryavarth,
+            dialect: CliFlavor::Aryavarth,
             named_by: EndpointOrigin::Options,
-            on_close: OnClose::Fail,
+            on_close: DisconnectPolicy::Fail,
             options: Vec::new(),
         }
     }
@@ -125,7 +125,8 @@ impl Endpoint {
             Some(password) => Some(password.clone().into_bytes()),
             None => variable(FROM_PASSWORD_VARIABLE),
         };
-        let login = password.map(|password| Login { user: address.user.clone(), password });
+        let login =
+            password.map(|password| LoginCredentials { user: address.user.clone(), password });
         let foreign = ConnectionArgs { tls: false, ..arguments.clone() };
         let endpoint = Endpoint::with_login(&foreign, address, login)?;
         Ok(Endpoint { named_by: EndpointOrigin::Url, ..endpoint })
@@ -134,16 +135,16 @@ impl Endpoint {
     fn with_login(
         arguments: &ConnectionArgs,
         address: Address,
-        login: Option<Login>,
+        login: Option<LoginCredentials>,
     ) -> Result<Endpoint> {
         let tls = (arguments.tls || address.wants_tls).then(|| tls(arguments)).transpose()?;
         let options = options(arguments, tls.is_some());
-        Ok(Endpoint { login, tls, options, ..Endpoint::plain(address, arguments.wait) })
+        Ok(Endpoint { login, tls, options, ..Endpoint::plaintext(address, arguments.wait) })
     }
 
     /// Starts a suggested command line that connects to this server.
     pub fn command_line(&self) -> CommandLine {
-        let line = CommandLine::at_server(&self.address.to_string());
+        let line = CommandLine::for_server(&self.address.to_string());
         self.options.iter().fold(line, |line, (name, value)| match value {
             Some(value) => line.append_unquoted(name).argument(value),
             None => line.append_unquoted(name),
@@ -157,7 +158,7 @@ impl Endpoint {
     }
 
     /// Returns a hint that explains how to supply credentials for this server.
-    pub fn login_advice(&self) -> &'static str {
+    pub fn login_hint(&self) -> &'static str {
         match self.named_by {
             EndpointOrigin::Options => {
                 "log in with --password-file (and --user), or the variable ARYAVARTH_PASSWORD"
@@ -170,7 +171,7 @@ impl Endpoint {
     }
 
     /// Returns the hint for a plaintext connection to a server that appears to require TLS.
-    pub fn advice_to_add_tls(&self) -> &'static str {
+    pub fn enable_tls_hint(&self) -> &'static str {
         match self.named_by {
             EndpointOrigin::Options => "if the server uses TLS at this port, add --tls",
             EndpointOrigin::Url => {
@@ -180,7 +181,7 @@ impl Endpoint {
     }
 
     /// Returns the hint for a TLS connection to a server that does not appear to use TLS.
-    pub fn advice_to_omit_tls(&self) -> &'static str {
+    pub fn disable_tls_hint(&self) -> &'static str {
         if self.address.wants_tls {
             "if the server does not use TLS at this port, write redis:// in the URL"
         } else {
@@ -206,8 +207,8 @@ impl Endpoint {
             return ServerConnection::open(self);
         }
         let others = self.others.iter().map(|place| self.for_node(place));
-        let FirstResponder { link, silent } =
-            first_to_answer(std::iter::once(self.clone()).chain(others).collect())?;
+        let ConnectRaceResult { link, silent } =
+            connect_to_any(std::iter::once(self.clone()).chain(others).collect())?;
         for name in silent {
             let text = format!("{name} does not answer: using {}", link.name());
             warn(self.style, Exit::Unreachable, &text);
@@ -235,10 +236,10 @@ fn login(
     arguments: &ConnectionArgs,
     address: &Address,
     style: OutputStyle,
-) -> Result<Option<Login>> {
+) -> Result<Option<LoginCredentials>> {
     let password = match (&arguments.password, &arguments.password_file) {
         (Some(password), _) => {
-            warn_of_visible_password("--password", style);
+            warn_about_visible_password("--password", style);
             Some(password.clone().into_encoded_bytes())
         }
         (None, Some(path)) => Some(password_in(path)?),
@@ -249,7 +250,7 @@ fn login(
     };
     let user = arguments.user.clone().or_else(|| address.user.clone());
     match (user, password) {
-        (user, Some(password)) => Ok(Some(Login { user, password })),
+        (user, Some(password)) => Ok(Some(LoginCredentials { user, password })),
         (Some(_), None) => {
             let message = "--user needs a password: --password-file, or the variable \
                            ARYAVARTH_PASSWORD";
@@ -265,7 +266,7 @@ fn variable(name: &str) -> Option<Vec<u8>> {
 
 /// Warns that a password on the command line is visible to other users, unless `--no-auth-warning`
 /// was given.
-pub fn warn_of_visible_password(place: &str, style: OutputStyle) {
+pub fn warn_about_visible_password(place: &str, style: OutputStyle) {
     if aryavarth_diagnostics::arguments::original_arguments()
         .iter()
         .any(|word| word == "--no-auth-warning")

@@ -6,12 +6,12 @@ use aryavarth::ValueTag;
 use aryavarth_client::ConnectionError;
 use aryavarth_resp::{Command, Value, cmd};
 use aryavarth_topology::sealed;
-use aryavarth_types::catalog::{CatalogEntry, IfExists};
+use aryavarth_types::catalog::{CatalogEntry, ConflictPolicy};
 use aryavarth_types::{rdb, types};
 
 use super::kind::ServerKind;
-use super::link::{AbortedTransaction, CommandEffect, ServerConnection};
-use super::replies::{failure_from_reply, is_rollback_caused_by_record, rejected_write};
+use super::link::{AbortedTransaction, CommandAccess, ServerConnection};
+use super::replies::{describe_rejected_write, failure_from_reply, is_record_limit_error};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::formats::Operation;
@@ -49,10 +49,10 @@ impl RemoteIngest {
     }
 
     /// Adds a function library or index definition. No batch may be in flight.
-    pub fn add_entry(
+    pub fn add_catalog_entry(
         &mut self,
         entry: &CatalogEntry,
-        if_exists: IfExists,
+        if_exists: ConflictPolicy,
     ) -> Result<AddEntryOutcome> {
         super::catalog::add(&mut self.link, entry, if_exists)
     }
@@ -60,7 +60,7 @@ impl RemoteIngest {
     /// Sends a batch without waiting for earlier ones.
     pub fn submit(&mut self, batch: Batch) {
         let failure = if self.broken {
-            Some(self.link.connection_lost_error(&ConnectionError::Closed, CommandEffect::Reads))
+            Some(self.link.connection_lost_error(&ConnectionError::Closed, CommandAccess::Reads))
         } else {
             self.send(batch.operations()).err()
         };
@@ -72,19 +72,19 @@ impl RemoteIngest {
         // A single record is atomic on its own, and is allowed to be larger outside a transaction.
         let is_alone = operations.len() == 1;
         if !is_alone {
-            cmd("MULTI").pack_into(&mut packed);
+            cmd("MULTI").encode_into(&mut packed);
         }
         for operation in operations {
-            command(operation, self.payloads).pack_into(&mut packed);
+            build_write_command(operation, self.payloads).encode_into(&mut packed);
         }
         if !is_alone {
-            cmd("EXEC").pack_into(&mut packed);
+            cmd("EXEC").encode_into(&mut packed);
         }
         self.link.send(&packed).map_err(|broken| {
             // The outcome is known: the server never received `EXEC`, so it runs none of the
             // commands.
             self.broken = true;
-            self.link.connection_lost_error(&broken, CommandEffect::Reads)
+            self.link.connection_lost_error(&broken, CommandAccess::Reads)
         })
     }
 
@@ -95,7 +95,7 @@ impl RemoteIngest {
             Some(failure) => Err(failure),
             None => self.answer(batch.operations()),
         };
-        Some(BatchOutcome { records: batch.len() as u64, bytes: batch.bytes(), result })
+        Some(BatchOutcome { records: batch.len() as u64, bytes: batch.size_bytes(), result })
     }
 
     /// Reads the replies to a batch, and returns the records that the server rejected.
@@ -103,10 +103,10 @@ impl RemoteIngest {
         if self.silent {
             return Err(self
                 .link
-                .connection_lost_error(&ConnectionError::Closed, CommandEffect::Writes));
+                .connection_lost_error(&ConnectionError::Closed, CommandAccess::Writes));
         }
         let replies = match operations {
-            [_] => self.link.read_reply(CommandEffect::Writes).map(|reply| vec![reply]),
+            [_] => self.link.read_reply(CommandAccess::Writes).map(|reply| vec![reply]),
             _ => self.executed(operations),
         };
         if replies.as_ref().is_err_and(|failure| failure.has_exit_code(Exit::OutcomeUnknown)) {
@@ -115,7 +115,7 @@ impl RemoteIngest {
         let answered = operations.iter().zip(replies?).enumerate();
         let refused = answered.filter_map(|(number, (operation, reply))| match reply {
             Value::Error(error) => {
-                Some(rejected_write(number, operation, &error, self.link.endpoint()))
+                Some(describe_rejected_write(number, operation, &error, self.link.endpoint()))
             }
             _ => None,
         });
@@ -124,7 +124,7 @@ impl RemoteIngest {
 
     /// Reads the replies to a transaction: one for each operation.
     fn executed(&mut self, operations: &[Operation]) -> Result<Vec<Value>> {
-        if let Err(refused) = self.link.read_ok_reply(CommandEffect::Writes) {
+        if let Err(refused) = self.link.read_ok_reply(CommandAccess::Writes) {
             // Give up on the connection, because the unread replies would be attributed to later
             // batches.
             (self.broken, self.silent) = (true, true);
@@ -137,10 +137,8 @@ impl RemoteIngest {
             };
         let failure = failure_from_reply(&error, self.link.endpoint());
         match command.and_then(|number| operations.get(number)) {
-            Some(operation) => Err(failure.prefixed(&format_key_for_message(operation.key()))),
-            None if is_rollback_caused_by_record(&error) && !self.broken => {
-                self.repeat_singly(operations)
-            }
+            Some(operation) => Err(failure.with_prefix(&format_key_for_message(operation.key()))),
+            None if is_record_limit_error(&error) && !self.broken => self.repeat_singly(operations),
             None => Err(failure),
         }
     }
@@ -162,16 +160,16 @@ impl RemoteIngest {
             let count = later.batch.len();
             // `MULTI` and `EXEC` have replies, too.
             let replies = if count == 1 { 1 } else { count + 2 };
-            (0..replies).try_for_each(|_| self.link.read_reply(CommandEffect::Writes).map(drop))?;
+            (0..replies).try_for_each(|_| self.link.read_reply(CommandAccess::Writes).map(drop))?;
         }
         let mut packed = Vec::new();
         for operation in operations {
-            command(operation, self.payloads).pack_into(&mut packed);
+            build_write_command(operation, self.payloads).encode_into(&mut packed);
         }
         self.link
             .send(&packed)
-            .map_err(|broken| self.link.connection_lost_error(&broken, CommandEffect::Writes))?;
-        operations.iter().map(|_| self.link.read_reply(CommandEffect::Writes)).collect()
+            .map_err(|broken| self.link.connection_lost_error(&broken, CommandAccess::Writes))?;
+        operations.iter().map(|_| self.link.read_reply(CommandAccess::Writes)).collect()
     }
 }
 
@@ -214,7 +212,7 @@ impl PayloadFormat {
 }
 
 /// Builds the `SET`, `RESTORE` or `DEL` command that performs `operation`.
-pub(super) fn command(operation: &Operation, payloads: PayloadFormat) -> Command {
+pub(super) fn build_write_command(operation: &Operation, payloads: PayloadFormat) -> Command {
     match operation {
         Operation::Set { key, value, tag, expires_at } if *tag != ValueTag::PLAIN => {
             let payload = payloads.seal(key, value, *tag);
@@ -245,7 +243,7 @@ mod tests {
         let value = b"v".to_vec();
         let tag = ValueTag::new(4);
         let set = Operation::Set { key, value, tag, expires_at: None };
-        let packed = command(&set, PayloadFormat::Stored).packed();
+        let packed = build_write_command(&set, PayloadFormat::Stored).to_resp_bytes();
         assert!(packed.starts_with(b"*6\r\n$7\r\nRESTORE\r\n$1\r\nk\r\n$1\r\n0\r\n"));
         assert!(packed.ends_with(b"REPLACE\r\n$6\r\nABSTTL\r\n"));
     }
@@ -258,10 +256,15 @@ mod tests {
             tag: ValueTag::PLAIN,
             expires_at: Some(UnixMillis(at)),
         };
-        let packed = command(&set(1_800_000_000_000), PayloadFormat::Dumped).packed();
+        let packed =
+            build_write_command(&set(1_800_000_000_000), PayloadFormat::Dumped).to_resp_bytes();
         let expected =
             b"*5\r\n$3\r\nSET\r\n$1\r\nk\r\n$1\r\n\xff\r\n$4\r\nPXAT\r\n$13\r\n1800000000000\r\n";
         assert_eq!(packed, expected);
-        assert!(command(&set(0), PayloadFormat::Stored).packed().ends_with(b"$1\r\n1\r\n"));
+        assert!(
+            build_write_command(&set(0), PayloadFormat::Stored)
+                .to_resp_bytes()
+                .ends_with(b"$1\r\n1\r\n")
+        );
     }
 }

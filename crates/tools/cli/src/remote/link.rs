@@ -4,13 +4,13 @@
 use std::time::Duration;
 
 use aryavarth_client::{
-    Connection, ConnectionError, Info, LeaderRetryTimer, Login, NodeAddress, RedirectTracker,
-    Stream, moved_to,
+    Connection, ConnectionError, Info, LeaderRetryTimer, LoginCredentials, NodeAddress,
+    RedirectTracker, Stream, parse_moved_target,
 };
 use aryavarth_resp::{Command, ErrorReason, ErrorReply, Value, cmd};
 
-use super::dialect::{Dialect, print_error_line};
-use super::endpoint::{Endpoint, OnClose, Protocol};
+use super::dialect::{CliFlavor, print_error_line};
+use super::endpoint::{DisconnectPolicy, Endpoint, Protocol};
 use super::replies::{failure_from_reply, unexpected_reply_error};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
@@ -21,7 +21,7 @@ const REPETITIONS: usize = 5;
 /// Whether a command may modify data, which determines whether a lost reply leaves its outcome
 /// unknown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CommandEffect {
+pub enum CommandAccess {
     Reads,
     Writes,
 }
@@ -61,8 +61,8 @@ impl ServerConnection {
             is_pinned: false,
         };
         match endpoint.dialect {
-            Dialect::Aryavarth => link.greet()?,
-            Dialect::RedisCli => link.greet_as_redis_cli()?,
+            CliFlavor::Aryavarth => link.greet()?,
+            CliFlavor::RedisCli => link.greet_as_redis_cli()?,
         }
         Ok(link)
     }
@@ -81,7 +81,7 @@ impl ServerConnection {
     }
 
     /// Opens a second connection to the same server.
-    pub fn open_another(&self) -> Result<ServerConnection> {
+    pub fn open_second_connection(&self) -> Result<ServerConnection> {
         ServerConnection::open(&self.endpoint)
     }
 
@@ -104,7 +104,7 @@ impl ServerConnection {
     /// Selects a database. The selection persists when the connection moves to another node.
     pub fn select(&mut self, database: u64) -> Result<()> {
         if self.endpoint.address.database.unwrap_or(0) != database {
-            self.query(&cmd("SELECT").number_arg(database), CommandEffect::Reads)?;
+            self.query(&cmd("SELECT").number_arg(database), CommandAccess::Reads)?;
         }
         self.endpoint.address.database = Some(database);
         Ok(())
@@ -113,7 +113,7 @@ impl ServerConnection {
     /// Pins the connection to its node, so that a replicated server does not forward it to the
     /// leader.
     pub fn pin_to_node(&mut self) -> Result<()> {
-        self.query(&cmd("READONLY"), CommandEffect::Reads)?;
+        self.query(&cmd("READONLY"), CommandAccess::Reads)?;
         self.is_pinned = true;
         Ok(())
     }
@@ -125,7 +125,7 @@ impl ServerConnection {
         // Unlike `CLIENT SETNAME`, `HELLO` needs no permission.
         let version = if self.endpoint.protocol == Protocol::Resp2 { 2 } else { 3 };
         let hello = cmd("HELLO").number_arg(version).arg("SETNAME").arg("cluster-client");
-        self.try_query(&hello, CommandEffect::Reads).map(drop)
+        self.try_query(&hello, CommandAccess::Reads).map(drop)
     }
 
     /// Returns the server's name for use in messages.
@@ -138,14 +138,14 @@ impl ServerConnection {
         &mut self.connection
     }
 
-    pub(super) fn has_answered(&self) -> bool {
+    pub(super) fn has_received_reply(&self) -> bool {
         self.has_answered
     }
 
     /// Returns the `AUTH` and `SELECT` commands needed after connecting, each with a label for
     /// error messages.
     fn login_steps(&self) -> Vec<(Command, String)> {
-        let login = self.endpoint.login.as_ref().map(Login::auth_command);
+        let login = self.endpoint.login.as_ref().map(LoginCredentials::auth_command);
         let database = self.endpoint.address.database.filter(|database| *database != 0);
         let select =
             database.map(|number| (cmd("SELECT").number_arg(number), format!("SELECT {number}")));
@@ -157,14 +157,14 @@ impl ServerConnection {
     fn greet_as_redis_cli(&mut self) -> Result<()> {
         self.set_timeout(None);
         for (step, name) in self.login_steps() {
-            if let Value::Error(error) = self.ask_once(&step, CommandEffect::Reads)? {
+            if let Value::Error(error) = self.ask_once(&step, CommandAccess::Reads)? {
                 print_error_line(&format!("{name} failed: {error}"));
                 return Ok(());
             }
         }
         if self.endpoint.protocol != Protocol::Resp2
             && let Value::Error(error) =
-                self.ask_once(&cmd("HELLO").number_arg(3), CommandEffect::Reads)?
+                self.ask_once(&cmd("HELLO").number_arg(3), CommandAccess::Reads)?
             && self.endpoint.protocol == Protocol::Resp3
         {
             print_error_line(&format!("HELLO 3 failed: {error}"));
@@ -176,18 +176,18 @@ impl ServerConnection {
         let mut greeting = Vec::new();
         let steps = self.login_steps();
         for (step, _) in &steps {
-            step.pack_into(&mut greeting);
+            step.encode_into(&mut greeting);
         }
         // Identify this client in `CLIENT LIST`. Errors from servers that lack `CLIENT SETINFO` are
         // ignored.
         let introductions = [("LIB-NAME", "aryavarth"), ("LIB-VER", env!("CARGO_PKG_VERSION"))];
         for (what, value) in introductions {
-            cmd("CLIENT").arg("SETINFO").arg(what).arg(value).pack_into(&mut greeting);
+            cmd("CLIENT").arg("SETINFO").arg(what).arg(value).encode_into(&mut greeting);
         }
         self.send(&greeting)
-            .map_err(|broken| self.connection_lost_error(&broken, CommandEffect::Reads))?;
+            .map_err(|broken| self.connection_lost_error(&broken, CommandAccess::Reads))?;
         for _ in &steps {
-            self.read_ok_reply(CommandEffect::Reads)?;
+            self.read_ok_reply(CommandAccess::Reads)?;
         }
         let mut refused = None;
         for _ in introductions {
@@ -199,20 +199,20 @@ impl ServerConnection {
                 Err(broken) => {
                     return Err(match &refused {
                         Some(error) => failure_from_reply(error, &self.endpoint),
-                        None => self.connection_lost_error(&broken, CommandEffect::Reads),
+                        None => self.connection_lost_error(&broken, CommandAccess::Reads),
                     });
                 }
             }
         }
         if self.endpoint.protocol != Protocol::Resp2 {
-            self.query(&cmd("HELLO").number_arg(3), CommandEffect::Reads)?;
+            self.query(&cmd("HELLO").number_arg(3), CommandAccess::Reads)?;
         }
         Ok(())
     }
 
     /// Fetches and parses a section of `INFO`. Pass `default` for the default sections.
     pub fn info(&mut self, section: &str) -> Result<Info> {
-        let reply = self.query(&cmd("INFO").arg(section), CommandEffect::Reads)?;
+        let reply = self.query(&cmd("INFO").arg(section), CommandAccess::Reads)?;
         Info::from_reply(&reply).ok_or_else(|| unexpected_reply_error("INFO", &reply, &self.name))
     }
 
@@ -242,8 +242,8 @@ impl ServerConnection {
 
     /// Sends a command and returns its reply, following redirections and waiting out leader
     /// elections. An error reply is converted to a failure.
-    pub fn query(&mut self, command: &Command, effect: CommandEffect) -> Result<Value> {
-        match self.ask_awaiting_leader(command, effect)? {
+    pub fn query(&mut self, command: &Command, effect: CommandAccess) -> Result<Value> {
+        match self.query_with_leader_retry(command, effect)? {
             Value::Error(error) => Err(failure_from_reply(&error, &self.endpoint)),
             value => Ok(value),
         }
@@ -251,10 +251,10 @@ impl ServerConnection {
 
     /// Sends a command like [`query`](ServerConnection::query), but returns an error reply as a
     /// value.
-    pub fn ask_awaiting_leader(
+    pub fn query_with_leader_retry(
         &mut self,
         command: &Command,
-        effect: CommandEffect,
+        effect: CommandAccess,
     ) -> Result<Value> {
         let mut wait = LeaderRetryTimer::new(self.endpoint.timeout);
         loop {
@@ -267,11 +267,11 @@ impl ServerConnection {
 
     /// Sends a command and returns its reply, which may be an error reply. Follows redirections to
     /// other nodes.
-    pub fn query_leader(&mut self, command: &Command, effect: CommandEffect) -> Result<Value> {
+    pub fn query_leader(&mut self, command: &Command, effect: CommandAccess) -> Result<Value> {
         let mut moves = RedirectTracker::new(self.endpoint.timeout);
         loop {
             match self.try_query(command, effect)? {
-                Value::Error(error) if moved_to(&error).is_some() => {
+                Value::Error(error) if parse_moved_target(&error).is_some() => {
                     self.follow(&error, &mut moves)?;
                 }
                 value => return Ok(value),
@@ -280,10 +280,13 @@ impl ServerConnection {
     }
 
     /// Sends a command and returns its reply, which may be an error reply.
-    pub fn try_query(&mut self, command: &Command, effect: CommandEffect) -> Result<Value> {
+    pub fn try_query(&mut self, command: &Command, effect: CommandAccess) -> Result<Value> {
         let mut outcome = self.ask_once(command, effect);
         for _ in 0..REPETITIONS {
-            if outcome.is_ok() || self.endpoint.on_close == OnClose::Fail || !self.is_closed() {
+            if outcome.is_ok()
+                || self.endpoint.on_close == DisconnectPolicy::Fail
+                || !self.is_closed()
+            {
                 break;
             }
             // If a retry fails, keep the original error, because it tells whether the command may
@@ -296,7 +299,7 @@ impl ServerConnection {
     }
 
     fn reconnect(&mut self) -> Result<()> {
-        let mut link = self.open_another()?;
+        let mut link = self.open_second_connection()?;
         if self.is_pinned {
             link.pin_to_node()?;
         }
@@ -304,9 +307,9 @@ impl ServerConnection {
         Ok(())
     }
 
-    fn ask_once(&mut self, command: &Command, effect: CommandEffect) -> Result<Value> {
-        self.send(&command.packed())
-            .map_err(|broken| self.connection_lost_error(&broken, CommandEffect::Reads))?;
+    fn ask_once(&mut self, command: &Command, effect: CommandAccess) -> Result<Value> {
+        self.send(&command.to_resp_bytes())
+            .map_err(|broken| self.connection_lost_error(&broken, CommandAccess::Reads))?;
         self.read_reply(effect)
     }
 
@@ -326,7 +329,7 @@ impl ServerConnection {
     }
 
     /// Reads the next reply, converting an error reply to a failure.
-    pub fn read_ok_reply(&mut self, effect: CommandEffect) -> Result<Value> {
+    pub fn read_ok_reply(&mut self, effect: CommandAccess) -> Result<Value> {
         match self.read_reply(effect)? {
             Value::Error(error) => Err(failure_from_reply(&error, &self.endpoint)),
             value => Ok(value),
@@ -334,7 +337,7 @@ impl ServerConnection {
     }
 
     /// Reads the next reply, returning an error reply as a value.
-    pub fn read_reply(&mut self, effect: CommandEffect) -> Result<Value> {
+    pub fn read_reply(&mut self, effect: CommandAccess) -> Result<Value> {
         let reply = self
             .connection
             .read_reply()
@@ -345,19 +348,19 @@ impl ServerConnection {
 
     /// Runs commands as one transaction and returns their replies. If the server refuses to queue
     /// any of them, none is executed.
-    pub fn transact(&mut self, commands: &[Command]) -> Result<Vec<Value>> {
+    pub fn run_transaction(&mut self, commands: &[Command]) -> Result<Vec<Value>> {
         let mut packed = Vec::new();
         for command in commands {
-            command.pack_into(&mut packed);
+            command.encode_into(&mut packed);
         }
-        cmd("EXEC").pack_into(&mut packed);
+        cmd("EXEC").encode_into(&mut packed);
         let mut moves = RedirectTracker::new(self.endpoint.timeout);
         loop {
             // Wait for the reply to `MULTI` instead of pipelining it. If it were rejected, the
             // commands would run outside a transaction.
-            self.query(&cmd("MULTI"), CommandEffect::Reads)?;
+            self.query(&cmd("MULTI"), CommandAccess::Reads)?;
             self.send(&packed)
-                .map_err(|broken| self.connection_lost_error(&broken, CommandEffect::Reads))?;
+                .map_err(|broken| self.connection_lost_error(&broken, CommandAccess::Reads))?;
             match self.read_exec_replies(commands.len())? {
                 Ok(replies) => {
                     let refused = replies.iter().find_map(|reply| match reply {
@@ -375,8 +378,8 @@ impl ServerConnection {
 
     /// Checks that the user may run transactions.
     pub fn check_transaction_permission(&mut self) -> Result<()> {
-        self.query(&cmd("MULTI"), CommandEffect::Reads)?;
-        self.query(&cmd("DISCARD"), CommandEffect::Reads).map(drop)
+        self.query(&cmd("MULTI"), CommandAccess::Reads)?;
+        self.query(&cmd("DISCARD"), CommandAccess::Reads).map(drop)
     }
 
     /// Reads the replies that follow `MULTI` for a transaction of `commands` commands, and returns
@@ -389,7 +392,7 @@ impl ServerConnection {
         let mut aborted = None;
         // First read the `QUEUED` acknowledgement for each command.
         for number in 0..commands {
-            match self.read_reply(CommandEffect::Writes) {
+            match self.read_reply(CommandAccess::Writes) {
                 Ok(Value::Error(error)) => {
                     aborted.get_or_insert(AbortedTransaction { error, command: Some(number) });
                 }
@@ -398,7 +401,7 @@ impl ServerConnection {
                 Err(failure) => return aborted.map_or(Err(failure), |aborted| Ok(Err(aborted))),
             }
         }
-        match (aborted, self.read_reply(CommandEffect::Writes)) {
+        match (aborted, self.read_reply(CommandAccess::Writes)) {
             (Some(aborted), _) => Ok(Err(aborted)),
             (None, Err(failure)) => Err(failure),
             (None, Ok(Value::Error(error))) => Ok(Err(AbortedTransaction { error, command: None })),
@@ -411,7 +414,7 @@ impl ServerConnection {
     pub fn connection_lost_error(
         &self,
         broken: &ConnectionError,
-        effect: CommandEffect,
+        effect: CommandAccess,
     ) -> Failure {
         self.endpoint.dialect.connection_lost_error(self, broken, effect)
     }

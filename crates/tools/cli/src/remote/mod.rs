@@ -34,14 +34,14 @@ mod scan;
 mod store;
 
 pub use changes::ChangeTracker;
-pub use cluster::{Leaders, for_each_leader, retry_across_failovers};
+pub use cluster::{SlotLeaders, for_each_leader, retry_across_failovers};
 pub use cluster_ingest::ClusterIngest;
 pub use databases::databases;
-pub use dialect::Dialect;
-pub use endpoint::{Endpoint, OnClose, Protocol, warn_of_visible_password};
+pub use dialect::CliFlavor;
+pub use endpoint::{DisconnectPolicy, Endpoint, Protocol, warn_about_visible_password};
 pub use ingest::RemoteIngest;
 pub use kind::ServerKind;
-pub use link::{CommandEffect, ServerConnection};
+pub use link::{CommandAccess, ServerConnection};
 pub use records::{FetchedKey, visit_records};
 pub use replies::{failure_from_reply, unexpected_reply_error};
 pub use scan::{ExpiryCommand, KeyFilter, KeyScanner, SeenKeys, now};

@@ -18,7 +18,7 @@ use crate::failure::{Failure, Result};
 /// How long to wait for a node before also trying the next one.
 const HEAD_START: Duration = Duration::from_secs(1);
 
-pub(super) struct FirstResponder {
+pub(super) struct ConnectRaceResult {
     pub link: ServerConnection,
     /// Addresses of the other nodes that were tried but have not responded yet.
     pub silent: Vec<String>,
@@ -27,7 +27,7 @@ pub(super) struct FirstResponder {
 /// Connects to the first of `endpoints` to respond, using staggered attempts. Fails with
 /// [`Exit::Unreachable`] if none responds, and with [`Exit::Refused`] if one rejects the
 /// credentials.
-pub(super) fn first_to_answer(endpoints: Vec<Endpoint>) -> Result<FirstResponder> {
+pub(super) fn connect_to_any(endpoints: Vec<Endpoint>) -> Result<ConnectRaceResult> {
     let (sender, answers) = channel();
     let mut endpoints = endpoints.into_iter().enumerate();
     let mut silent = BTreeMap::new();
@@ -52,7 +52,10 @@ pub(super) fn first_to_answer(endpoints: Vec<Endpoint>) -> Result<FirstResponder
                 silent.remove(&number);
                 match answer {
                     Ok(link) => {
-                        return Ok(FirstResponder { link, silent: silent.into_values().collect() });
+                        return Ok(ConnectRaceResult {
+                            link,
+                            silent: silent.into_values().collect(),
+                        });
                     }
                     Err(refused) if !refused.has_exit_code(Exit::Unreachable) => {
                         return Err(refused);

@@ -15,7 +15,7 @@ use aryavarth::limits::MAX_VALUE_LENGTH;
 use aryavarth_resp::{Command, ErrorKind, Value, cmd};
 use aryavarth_types::{rdb, types};
 
-use super::link::{CommandEffect, ServerConnection};
+use super::link::{CommandAccess, ServerConnection};
 use super::replies::{expect_bytes, failure_from_reply};
 use super::scan::{ExpiryCommand, KeyExpiry, now, read_expiry};
 use crate::failure::Result;
@@ -102,20 +102,20 @@ fn survey(link: &mut ServerConnection, keys: Vec<Vec<u8>>) -> Result<Survey> {
     }
     let mut packed = Vec::new();
     for key in &keys {
-        cmd("TYPE").arg(key).pack_into(&mut packed);
-        cmd("STRLEN").arg(key).pack_into(&mut packed);
+        cmd("TYPE").arg(key).encode_into(&mut packed);
+        cmd("STRLEN").arg(key).encode_into(&mut packed);
     }
     link.send(&packed)
-        .map_err(|broken| link.connection_lost_error(&broken, CommandEffect::Reads))?;
+        .map_err(|broken| link.connection_lost_error(&broken, CommandAccess::Reads))?;
     let mut found = Vec::with_capacity(keys.len());
     let mut others = Vec::new();
     let mut vanished = Vec::new();
     for key in keys {
-        let reply = link.read_ok_reply(CommandEffect::Reads)?;
+        let reply = link.read_ok_reply(CommandAccess::Reads)?;
         let kind = expect_bytes("TYPE", reply, link.name())?.unwrap_or_default();
         // `STRLEN` returns an error for non-string values, which can be ignored because the type is
         // already known.
-        let length = number(&link.read_reply(CommandEffect::Reads)?);
+        let length = number(&link.read_reply(CommandAccess::Reads)?);
         match &kind[..] {
             b"string" => found.push((Wanted::string(key), length.unwrap_or(0))),
             b"none" => vanished.push(key),
@@ -136,13 +136,13 @@ fn measure(link: &mut ServerConnection, others: Vec<Wanted>) -> Result<Vec<(Want
     }
     let mut packed = Vec::new();
     for wanted in &others {
-        cmd("MEMORY").arg("USAGE").arg(&wanted.key).pack_into(&mut packed);
+        cmd("MEMORY").arg("USAGE").arg(&wanted.key).encode_into(&mut packed);
     }
     link.send(&packed)
-        .map_err(|broken| link.connection_lost_error(&broken, CommandEffect::Reads))?;
+        .map_err(|broken| link.connection_lost_error(&broken, CommandAccess::Reads))?;
     let measure = |wanted: Wanted| -> Result<(Wanted, u64)> {
         // Tolerate an error reply, because some servers lack or forbid `MEMORY USAGE`.
-        let length = number(&link.read_reply(CommandEffect::Reads)?);
+        let length = number(&link.read_reply(CommandAccess::Reads)?);
         Ok((wanted, length.unwrap_or(ASSUMED_BYTES)))
     };
     others.into_iter().map(measure).collect()
@@ -165,17 +165,17 @@ fn fetch(
         let mut packed = Vec::new();
         for wanted in &keys {
             let time = times.map(|times| times.command(&wanted.key));
-            time.iter().for_each(|time| time.pack_into(&mut packed));
-            wanted.command().pack_into(&mut packed);
-            time.iter().for_each(|time| time.pack_into(&mut packed));
+            time.iter().for_each(|time| time.encode_into(&mut packed));
+            wanted.command().encode_into(&mut packed);
+            time.iter().for_each(|time| time.encode_into(&mut packed));
         }
         link.send(&packed)
-            .map_err(|broken| link.connection_lost_error(&broken, CommandEffect::Reads))?;
+            .map_err(|broken| link.connection_lost_error(&broken, CommandAccess::Reads))?;
         let asked = now();
         let mut changed = Vec::new();
         for wanted in keys {
             let before = read_expiry(link, times, asked)?;
-            let value = link.read_reply(CommandEffect::Reads)?;
+            let value = link.read_reply(CommandAccess::Reads)?;
             let after = read_expiry(link, times, asked)?;
             if !before.is_close_to(after) {
                 changed.push(wanted);

@@ -29,7 +29,7 @@ pub fn failure_from_reply(error: &ErrorReply, endpoint: &Endpoint) -> Failure {
     };
     let failure = Failure::new(exit, format!("{} refused: {error}", endpoint.address));
     match error.kind() {
-        ErrorKind::NoAuth => failure.with_hint_for(Exit::Refused, endpoint.login_advice()),
+        ErrorKind::NoAuth => failure.with_hint_for(Exit::Refused, endpoint.login_hint()),
         ErrorKind::Moved => failure.with_hint_for(Exit::Unreachable, "the leader has changed meanwhile: try again"),
         ErrorKind::WrongType => {
             failure.with_hint_for(Exit::Input, "the value is not a string; `get --json` prints it")
@@ -43,20 +43,20 @@ pub fn failure_from_reply(error: &ErrorReply, endpoint: &Endpoint) -> Failure {
 }
 
 /// Describes a write that the server rejected with `error`. `number` is its position in the batch.
-pub fn rejected_write(
+pub fn describe_rejected_write(
     number: usize,
     operation: &Operation,
     error: &ErrorReply,
     endpoint: &Endpoint,
 ) -> RejectedRecord {
     let failure =
-        failure_from_reply(error, endpoint).prefixed(&format_key_for_message(operation.key()));
+        failure_from_reply(error, endpoint).with_prefix(&format_key_for_message(operation.key()));
     RejectedRecord { before: number as u64, is_unfit: is_about_record(error), failure }
 }
 
 /// Returns whether an error means that the server rolled back a transaction because one record
 /// exceeded a limit. Errors that would affect every record, such as `MISCONF`, do not count.
-pub fn is_rollback_caused_by_record(error: &ErrorReply) -> bool {
+pub fn is_record_limit_error(error: &ErrorReply) -> bool {
     error.abort_cause().is_some_and(|cause| cause.code().contains(char::is_lowercase))
 }
 

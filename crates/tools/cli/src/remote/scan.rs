@@ -9,7 +9,7 @@ use aryavarth::disk::{Disk, OsDisk};
 use aryavarth_resp::{Command, Value, cmd};
 
 use super::kind::ServerKind;
-use super::link::{CommandEffect, ServerConnection};
+use super::link::{CommandAccess, ServerConnection};
 use super::replies::{expect_array, expect_bytes, expect_integer};
 use crate::failure::Result;
 
@@ -56,7 +56,7 @@ impl KeyScanner {
     }
 
     /// Fetches the next page of keys, which may be empty. Returns `None` after the last page.
-    pub fn next(&mut self, link: &mut ServerConnection) -> Result<Option<Vec<Vec<u8>>>> {
+    pub fn next_page(&mut self, link: &mut ServerConnection) -> Result<Option<Vec<Vec<u8>>>> {
         let Some(cursor) = self.cursor.take() else { return Ok(None) };
         if cursor == b"0" {
             self.is_strict = ServerKind::detect(link).is_some_and(|kind| kind != ServerKind::Redis);
@@ -68,7 +68,7 @@ impl KeyScanner {
         if let Some(pattern) = &self.selection.pattern {
             scan = scan.arg("MATCH").arg(pattern);
         }
-        let reply = link.query(&scan, CommandEffect::Reads)?;
+        let reply = link.query(&scan, CommandAccess::Reads)?;
         let mut parts = expect_array("SCAN", reply, link.name())?.into_iter();
         let cursor = expect_bytes("SCAN", parts.next().unwrap_or_default(), link.name())?;
         let keys = expect_array("SCAN", parts.next().unwrap_or_default(), link.name())?;
@@ -100,7 +100,7 @@ impl SeenKeys {
     }
 
     /// Removes `key` from the set, and returns whether it was present.
-    pub fn forget(&mut self, key: &[u8]) -> bool {
+    pub fn remove(&mut self, key: &[u8]) -> bool {
         self.digests.remove(&self.digest(key))
     }
 
@@ -149,7 +149,7 @@ impl ExpiryCommand {
     /// Probes the server to find out which expiry command it supports.
     pub fn detect(link: &mut ServerConnection) -> Result<ExpiryCommand> {
         let probe = ExpiryCommand::Instants.command(b"aryavarth");
-        match link.try_query(&probe, CommandEffect::Reads)? {
+        match link.try_query(&probe, CommandAccess::Reads)? {
             Value::Error(error) if error.mentions_unknown_command() => Ok(ExpiryCommand::Remaining),
             // Ignore other errors for the probe key. They will be reported if they recur for a real
             // key.
@@ -191,7 +191,7 @@ pub fn read_expiry(
     asked: UnixMillis,
 ) -> Result<KeyExpiry> {
     let Some(times) = times else { return Ok(KeyExpiry::Ever) };
-    let reply = link.read_ok_reply(CommandEffect::Reads)?;
+    let reply = link.read_ok_reply(CommandAccess::Reads)?;
     times.parse_expiry(&reply, asked, link.name())
 }
 

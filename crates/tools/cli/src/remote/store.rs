@@ -8,9 +8,9 @@ use aryavarth_topology::Slot;
 use aryavarth_types::catalog::CatalogEntry;
 
 use super::catalog;
-use super::cluster::{Leaders, for_each_leader, retry_across_failovers};
+use super::cluster::{SlotLeaders, for_each_leader, retry_across_failovers};
 use super::databases::databases;
-use super::link::{CommandEffect, ServerConnection};
+use super::link::{CommandAccess, ServerConnection};
 use super::records::{FetchedKey, visit_records};
 use super::replies::{expect_bytes, expect_integer, unexpected_reply_error};
 use super::scan::{ExpiryCommand, KeyExpiry, KeyFilter, KeyScanner, SeenKeys, now, read_expiry};
@@ -19,7 +19,7 @@ use crate::failure::{Failure, Result};
 use crate::json_encoding::format_key_for_message;
 use crate::output::pluralize;
 use crate::store::{
-    Condition, IterationControl, Query, Record, RecordDetail, SetParams, SetResult,
+    IterationControl, Query, Record, RecordDetail, SetCondition, SetParams, SetResult,
 };
 
 pub struct RemoteStore {
@@ -44,13 +44,13 @@ impl RemoteStore {
         }
     }
 
-    pub fn has_chosen_database(&self) -> bool {
+    pub fn has_explicit_database(&self) -> bool {
         self.chosen.is_some()
     }
 
     /// Opens a fresh connection, discarding any unread replies.
     pub fn reconnect(&mut self) -> Result<()> {
-        self.link = self.link.open_another()?;
+        self.link = self.link.open_second_connection()?;
         Ok(())
     }
 
@@ -62,13 +62,15 @@ impl RemoteStore {
     /// Returns the server's function libraries, or none if the user selected a single database.
     pub fn libraries(&mut self) -> Result<Vec<CatalogEntry>> {
         match self.chosen {
-            None => retry_across_failovers(&mut self.link, |link, _| catalog::libraries(link)),
+            None => {
+                retry_across_failovers(&mut self.link, |link, _| catalog::fetch_libraries(link))
+            }
             Some(_) => Ok(Vec::new()),
         }
     }
 
     pub fn indexes(&mut self) -> Result<Vec<CatalogEntry>> {
-        retry_across_failovers(&mut self.link, |link, _| catalog::indexes(link))
+        retry_across_failovers(&mut self.link, |link, _| catalog::fetch_indexes(link))
     }
 
     fn times(&mut self) -> Result<ExpiryCommand> {
@@ -78,15 +80,15 @@ impl RemoteStore {
         }
     }
 
-    pub fn entry(&mut self, key: &[u8], detail: RecordDetail) -> Result<Option<Record>> {
+    pub fn get_record(&mut self, key: &[u8], detail: RecordDetail) -> Result<Option<Record>> {
         if !detail.has_expiry() {
-            let reply = self.link.query(&cmd("GET").arg(key), CommandEffect::Reads)?;
+            let reply = self.link.query(&cmd("GET").arg(key), CommandAccess::Reads)?;
             let value = expect_bytes("GET", reply, self.link.name())?;
             return Ok(value.map(|value| Record::string(key.to_vec(), value, None)));
         }
         // In a cluster, this request follows any redirection and so moves the connection to the
         // node that owns the key.
-        self.link.query(&cmd("TYPE").arg(key), CommandEffect::Reads)?;
+        self.link.query(&cmd("TYPE").arg(key), CommandAccess::Reads)?;
         let times = self.times()?;
         let mut found = None;
         let mut unreadable = None;
@@ -120,11 +122,11 @@ impl RemoteStore {
             None => set,
         };
         let set = match terms.condition {
-            Condition::Always => set,
-            Condition::IfAbsent => set.arg("NX"),
-            Condition::IfPresent => set.arg("XX"),
+            SetCondition::Always => set,
+            SetCondition::IfAbsent => set.arg("NX"),
+            SetCondition::IfPresent => set.arg("XX"),
         };
-        match self.link.query(&set, CommandEffect::Writes)? {
+        match self.link.query(&set, CommandAccess::Writes)? {
             Value::Null => Ok(SetResult::Declined),
             reply if reply.is_ok() => Ok(SetResult::Written),
             other => Err(unexpected_reply_error("SET", &other, self.link.name())),
@@ -135,10 +137,10 @@ impl RemoteStore {
     /// atomically.
     pub fn remove(&mut self, keys: &[Vec<u8>]) -> Result<Vec<bool>> {
         if let [key] = keys {
-            let reply = self.link.query(&cmd("DEL").arg(key), CommandEffect::Writes)?;
+            let reply = self.link.query(&cmd("DEL").arg(key), CommandAccess::Writes)?;
             return Ok(vec![expect_integer("DEL", &reply, self.link.name())? > 0]);
         }
-        if keys.is_empty() || Leaders::wait_for_all_leaders(&mut self.link)?.is_none() {
+        if keys.is_empty() || SlotLeaders::wait_for_all_leaders(&mut self.link)?.is_none() {
             return self.remove_together(keys);
         }
         let mut slots: BTreeMap<u16, Vec<usize>> = BTreeMap::new();
@@ -151,7 +153,7 @@ impl RemoteStore {
             let removed = found.iter().filter(|found| **found).count() as u64;
             let outcome = self.remove_together(&together).map_err(|failure| match removed {
                 0 => failure,
-                _ => failure.after_partial_progress(&format!(
+                _ => failure.with_partial_progress(&format!(
                     "the removal of {}",
                     pluralize(removed, "key")
                 )),
@@ -166,7 +168,7 @@ impl RemoteStore {
     fn remove_together(&mut self, keys: &[Vec<u8>]) -> Result<Vec<bool>> {
         let mut commands: Vec<Command> = keys.iter().map(|key| cmd("EXISTS").arg(key)).collect();
         commands.push(keys.iter().fold(cmd("DEL"), Command::arg));
-        let replies = self.link.transact(&commands)?;
+        let replies = self.link.run_transaction(&commands)?;
         let found = replies.iter().take(keys.len());
         found.map(|reply| Ok(expect_integer("EXISTS", reply, self.link.name())? > 0)).collect()
     }
@@ -189,7 +191,7 @@ impl RemoteStore {
 
     /// Returns the raw text of `INFO`, which consists of sections of `name:value` lines.
     pub fn info(&mut self) -> Result<String> {
-        let reply = self.link.query(&cmd("INFO"), CommandEffect::Reads)?;
+        let reply = self.link.query(&cmd("INFO"), CommandAccess::Reads)?;
         let text = expect_bytes("INFO", reply, self.link.name())?.unwrap_or_default();
         Ok(String::from_utf8_lossy(&text).into_owned())
     }
@@ -202,7 +204,7 @@ impl RemoteStore {
         each: &mut dyn FnMut(Record) -> Result<IterationControl>,
     ) -> Result<u64> {
         let mut left_out = 0;
-        self.list_items(query, &mut |item| {
+        self.list_including_unreadable(query, &mut |item| {
             let FetchedKey::Record(record) = item else {
                 left_out += 1;
                 return Ok(IterationControl::Continue);
@@ -214,7 +216,7 @@ impl RemoteStore {
 
     /// Calls `each` once for every key that matches the query, including keys whose values cannot
     /// be read.
-    pub fn list_items(
+    pub fn list_including_unreadable(
         &mut self,
         query: &Query<'_>,
         each: &mut dyn FnMut(FetchedKey) -> Result<IterationControl>,
@@ -234,14 +236,14 @@ impl RemoteStore {
 }
 
 pub fn database_size(link: &mut ServerConnection) -> Result<u64> {
-    let reply = link.query(&cmd("DBSIZE"), CommandEffect::Reads)?;
+    let reply = link.query(&cmd("DBSIZE"), CommandAccess::Reads)?;
     Ok(u64::try_from(expect_integer("DBSIZE", &reply, link.name())?).unwrap_or(0))
 }
 
 fn count_prefix(link: &mut ServerConnection, prefix: &[u8], seen: &mut SeenKeys) -> Result<u64> {
     let mut pages = KeyScanner::start(KeyFilter::from_prefix(prefix));
     let mut count = 0;
-    while let Some(keys) = pages.next(link)? {
+    while let Some(keys) = pages.next_page(link)? {
         count += keys.iter().filter(|key| seen.insert(key)).count() as u64;
     }
     Ok(count)
@@ -258,7 +260,7 @@ fn list_node(
     each: &mut dyn FnMut(FetchedKey) -> Result<IterationControl>,
 ) -> Result<IterationControl> {
     let mut pages = KeyScanner::start(KeyFilter::from_prefix(query.prefix));
-    while let Some(mut keys) = pages.next(link)? {
+    while let Some(mut keys) = pages.next_page(link)? {
         keys.retain(|key| !seen.contains(key));
         let mut visit = |item: FetchedKey| {
             let is_new = match &item {
@@ -291,9 +293,9 @@ fn list_keys(
         && !keys.is_empty()
     {
         let mut packed = Vec::new();
-        keys.iter().for_each(|key| times.command(key).pack_into(&mut packed));
+        keys.iter().for_each(|key| times.command(key).encode_into(&mut packed));
         link.send(&packed)
-            .map_err(|broken| link.connection_lost_error(&broken, CommandEffect::Reads))?;
+            .map_err(|broken| link.connection_lost_error(&broken, CommandAccess::Reads))?;
     }
     let asked = now();
     for key in keys {
@@ -312,5 +314,5 @@ fn list_keys(
 /// Returns the names of the server's search indexes. The list is empty if the server lacks search
 /// or refuses to list them.
 pub fn search_indexes(link: &mut ServerConnection) -> Result<Vec<Vec<u8>>> {
-    Ok(SearchIndex::parse_index_names(&link.try_query(&cmd("FT._LIST"), CommandEffect::Reads)?))
+    Ok(SearchIndex::parse_index_names(&link.try_query(&cmd("FT._LIST"), CommandAccess::Reads)?))
 }

@@ -6,11 +6,11 @@ use std::time::Duration;
 use super::printer::Printer;
 use super::session::Session;
 use super::words::{repeat_count, split_bytes};
-use crate::arguments::Repeat;
+use crate::arguments::RepeatCount;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::files::{FileArg, InputFile};
-use crate::remote::dialect::{Dialect, print_error_line};
+use crate::remote::dialect::{CliFlavor, print_error_line};
 
 /// Maximum length of a line of standard input, in bytes: the longest value, with every byte
 /// escaped.
@@ -25,8 +25,8 @@ pub struct BatchRunner<'a> {
 
 impl BatchRunner<'_> {
     /// Sends a command the requested number of times, connecting first if necessary.
-    pub fn repeat(&mut self, words: &[Vec<u8>], repeat: Repeat) -> Result<()> {
-        for sent in (0..).take_while(|sent| repeat != Repeat::Times(*sent)) {
+    pub fn run_repeatedly(&mut self, words: &[Vec<u8>], repeat: RepeatCount) -> Result<()> {
+        for sent in (0..).take_while(|sent| repeat != RepeatCount::Times(*sent)) {
             if sent > 0 {
                 std::thread::sleep(self.interval);
             }
@@ -63,11 +63,13 @@ impl BatchRunner<'_> {
 
     fn line(&mut self, words: &[Vec<u8>]) -> Result<()> {
         let outcome = match repeat_count(words)
-            .filter(|_| self.session.dialect() == Dialect::RedisCli)
+            .filter(|_| self.session.dialect() == CliFlavor::RedisCli)
         {
-            Some(times @ 1..) => self.repeat(&words[1..], Repeat::Times(times.unsigned_abs())),
+            Some(times @ 1..) => {
+                self.run_repeatedly(&words[1..], RepeatCount::Times(times.unsigned_abs()))
+            }
             Some(_) => self.printer.print_notice("Invalid redis-cli repeat command option value."),
-            None => self.repeat(words, Repeat::Times(1)),
+            None => self.run_repeatedly(words, RepeatCount::Times(1)),
         };
         self.tolerate(outcome)
     }
@@ -77,7 +79,7 @@ impl BatchRunner<'_> {
     fn tolerate(&self, outcome: Result<()>) -> Result<()> {
         match outcome {
             Err(Failure::Reported { message, .. })
-                if self.session.dialect() == Dialect::RedisCli =>
+                if self.session.dialect() == CliFlavor::RedisCli =>
             {
                 print_error_line(&message);
                 Ok(())

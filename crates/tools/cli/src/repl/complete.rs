@@ -6,7 +6,7 @@ use aryavarth_resp::{Value, cmd};
 
 use super::syntax::{self, Argument, ArgumentKind};
 use crate::failure::Result;
-use crate::remote::{CommandEffect, ServerConnection};
+use crate::remote::{CommandAccess, ServerConnection};
 
 /// Commands that the prompt handles locally.
 const OWN: [&str; 4] = ["clear", "exit", "help", "quit"];
@@ -24,21 +24,21 @@ pub struct Documentation {
 
 /// Documentation for all of a server's commands, keyed by lowercase name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Commands {
+pub struct CommandDocs {
     commands: BTreeMap<String, Documentation>,
 }
 
-impl Commands {
+impl CommandDocs {
     /// Loads the documentation with `COMMAND DOCS`, falling back to just the command names if that
     /// is unsupported. The result is empty if the server rejects both requests. Fails if the
     /// connection breaks or times out.
-    pub fn fetch(link: &mut ServerConnection) -> Result<Commands> {
+    pub fn fetch(link: &mut ServerConnection) -> Result<CommandDocs> {
         let ask = |link: &mut ServerConnection, name: &str| -> Result<Value> {
-            link.try_query(&cmd("COMMAND").arg(name), CommandEffect::Reads)
+            link.try_query(&cmd("COMMAND").arg(name), CommandAccess::Reads)
         };
-        let documented = Commands::from_docs(&ask(link, "DOCS")?);
+        let documented = CommandDocs::from_docs(&ask(link, "DOCS")?);
         if documented.commands.is_empty() {
-            return Ok(Commands::from_names(&ask(link, "LIST")?));
+            return Ok(CommandDocs::from_names(&ask(link, "LIST")?));
         }
         Ok(documented)
     }
@@ -47,19 +47,19 @@ impl Commands {
         self.commands.is_empty()
     }
 
-    fn from_docs(reply: &Value) -> Commands {
+    fn from_docs(reply: &Value) -> CommandDocs {
         let commands = pairs(reply);
-        Commands {
+        CommandDocs {
             commands: commands
                 .map(|(name, docs)| (name, Documentation::from_reply(docs)))
                 .collect(),
         }
     }
 
-    fn from_names(reply: &Value) -> Commands {
+    fn from_names(reply: &Value) -> CommandDocs {
         let names = values(reply).iter().filter_map(text);
         let named = names.map(|name| (name.to_ascii_lowercase(), Documentation::default()));
-        Commands { commands: named.collect() }
+        CommandDocs { commands: named.collect() }
     }
 
     /// Returns the start offset of the word at the cursor and its possible completions. `line` is
@@ -70,8 +70,10 @@ impl Commands {
         let before: Vec<&str> = before.split_whitespace().collect();
         let names: Vec<&str> = match before[..] {
             [] => self.commands.keys().map(String::as_str).chain(OWN).collect(),
-            [help] if is_help(help) => self.commands.keys().map(String::as_str).collect(),
-            [.., command] if before.len() == 1 || (before.len() == 2 && is_help(before[0])) => {
+            [help] if is_help_command(help) => self.commands.keys().map(String::as_str).collect(),
+            [.., command]
+                if before.len() == 1 || (before.len() == 2 && is_help_command(before[0])) =>
+            {
                 let documentation = self.commands.get(&command.to_ascii_lowercase());
                 documentation.map_or_else(Vec::new, |documentation| {
                     documentation.subcommands.keys().map(String::as_str).collect()
@@ -144,7 +146,7 @@ impl Commands {
     }
 }
 
-pub fn is_help(word: &str) -> bool {
+pub fn is_help_command(word: &str) -> bool {
     word == "?" || word.eq_ignore_ascii_case("help")
 }
 
@@ -174,7 +176,7 @@ impl Documentation {
 
     fn syntax(&self) -> String {
         if self.subcommands.is_empty() {
-            return syntax::text(&self.arguments);
+            return syntax::format_arguments(&self.arguments);
         }
         let names: Vec<String> =
             self.subcommands.keys().map(|name| name.to_ascii_uppercase()).collect();
@@ -183,7 +185,9 @@ impl Documentation {
 
     fn hint(&self, words: &[&str]) -> String {
         match (self.subcommands.is_empty(), words) {
-            (true, words) => syntax::remaining(&self.arguments, words.iter().copied()),
+            (true, words) => {
+                syntax::remaining_arguments_hint(&self.arguments, words.iter().copied())
+            }
             (false, []) => "subcommand [arg ...]".to_owned(),
             (false, _) => String::new(),
         }
@@ -278,7 +282,7 @@ mod tests {
         list(["name", name, "type", "string"].map(string))
     }
 
-    fn commands() -> Commands {
+    fn commands() -> CommandDocs {
         let get = list([
             string("summary"),
             string("Get it"),
@@ -291,9 +295,9 @@ mod tests {
         let config =
             list([string("subcommands"), list([string("config|get"), config_get.clone()])]);
         let docs = [string("get"), get, string("getdel"), list([]), string("config"), config];
-        let commands = Commands::from_docs(&list(docs.clone()));
+        let commands = CommandDocs::from_docs(&list(docs.clone()));
         let map = docs.chunks(2).map(|pair| (pair[0].clone(), pair[1].clone())).collect();
-        assert_eq!(Commands::from_docs(&Value::Map(map)), commands);
+        assert_eq!(CommandDocs::from_docs(&Value::Map(map)), commands);
         commands
     }
 
@@ -333,7 +337,7 @@ mod tests {
 
     #[test]
     fn completion_works_without_command_docs() {
-        let commands = Commands::from_names(&list([string("GET"), string("set")]));
+        let commands = CommandDocs::from_names(&list([string("GET"), string("set")]));
         assert_eq!(commands.complete("g"), (0, vec!["get".into()]));
         assert_eq!(commands.hint("get "), None);
     }

@@ -14,8 +14,8 @@ use base64::engine::general_purpose::STANDARD;
 use serde_json::{Map, Value as Json, json};
 
 use super::render;
-use super::words::quoted;
-use crate::remote::Dialect;
+use super::words::quote_bytes;
+use crate::remote::CliFlavor;
 
 /// The output format for server replies.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,12 +39,12 @@ impl ReplyFormat {
     }
 
     /// Formats `value`, the reply to the command `words`, for printing.
-    pub fn format_reply(&self, value: &Value, words: &[Vec<u8>], dialect: Dialect) -> Vec<u8> {
+    pub fn format_reply(&self, value: &Value, words: &[Vec<u8>], dialect: CliFlavor) -> Vec<u8> {
         let mut bytes = Vec::new();
         let is_plain = render::has_plain_text_reply(words);
         match (self, dialect) {
             // Plain-text replies such as `INFO` already end with a newline, so none is added.
-            (_, Dialect::RedisCli) if is_plain => {
+            (_, CliFlavor::RedisCli) if is_plain => {
                 raw(value, b"\n", dialect, &mut bytes);
                 return if *self == ReplyFormat::Formatted {
                     render::escape_control_chars(&bytes)
@@ -64,7 +64,7 @@ impl ReplyFormat {
                 return bytes;
             }
             (ReplyFormat::Csv, _) => csv(value, &mut bytes),
-            (ReplyFormat::Json, Dialect::Aryavarth) => {
+            (ReplyFormat::Json, CliFlavor::Aryavarth) => {
                 bytes = to_json(value).to_string().into_bytes()
             }
             (ReplyFormat::Json | ReplyFormat::QuotedJson, _) => json(value, self, &mut bytes),
@@ -103,7 +103,7 @@ fn join<T>(
     }
 }
 
-fn raw(value: &Value, between: &[u8], dialect: Dialect, bytes: &mut Vec<u8>) {
+fn raw(value: &Value, between: &[u8], dialect: CliFlavor, bytes: &mut Vec<u8>) {
     if let Some(values) = elements(value) {
         return join(values, between, bytes, |value, bytes| raw(&value, between, dialect, bytes));
     }
@@ -114,7 +114,7 @@ fn raw(value: &Value, between: &[u8], dialect: Dialect, bytes: &mut Vec<u8>) {
             raw(value, between, dialect, bytes);
         }),
         Value::Attribute { data, .. } => raw(data, between, dialect, bytes),
-        Value::Error(error) if dialect == Dialect::RedisCli => {
+        Value::Error(error) if dialect == CliFlavor::RedisCli => {
             bytes.extend_from_slice(format!("{error}\n").as_bytes())
         }
         Value::Boolean(truth) => bytes.extend_from_slice(format!("({truth})").as_bytes()),
@@ -134,13 +134,13 @@ fn csv(value: &Value, bytes: &mut Vec<u8>) {
         Value::Attribute { data, .. } => csv(data, bytes),
         Value::Error(error) => {
             bytes.extend_from_slice(b"ERROR,");
-            bytes.extend_from_slice(quoted(error.to_string().as_bytes()).as_bytes());
+            bytes.extend_from_slice(quote_bytes(error.to_string().as_bytes()).as_bytes());
         }
         Value::Null => bytes.extend_from_slice(b"NULL"),
         Value::Integer(_) | Value::Double(_) | Value::Boolean(_) | Value::BigNumber(_) => {
             bytes.extend_from_slice(&text(value));
         }
-        string => bytes.extend_from_slice(quoted(&text(string)).as_bytes()),
+        string => bytes.extend_from_slice(quote_bytes(&text(string)).as_bytes()),
     }
 }
 
@@ -166,7 +166,7 @@ fn json(value: &Value, form: &ReplyFormat, bytes: &mut Vec<u8>) {
         Value::Attribute { data, .. } => json(data, form, bytes),
         Value::Error(error) => {
             bytes.extend_from_slice(b"error:");
-            bytes.extend_from_slice(quoted(error.to_string().as_bytes()).as_bytes());
+            bytes.extend_from_slice(quote_bytes(error.to_string().as_bytes()).as_bytes());
         }
         Value::Null => bytes.extend_from_slice(b"null"),
         Value::Integer(_) | Value::Double(_) | Value::Boolean(_) => {
@@ -181,7 +181,7 @@ fn json(value: &Value, form: &ReplyFormat, bytes: &mut Vec<u8>) {
 fn json_string(string: &[u8], form: &ReplyFormat, bytes: &mut Vec<u8>) {
     let escaped;
     let string = if *form == ReplyFormat::QuotedJson {
-        escaped = quoted(string);
+        escaped = quote_bytes(string);
         &escaped.as_bytes()[1..escaped.len() - 1]
     } else {
         string
@@ -281,7 +281,7 @@ mod tests {
         ] {
             let value = ReplyDecoder::default().decode(&mut protocol.as_bytes()).unwrap().unwrap();
             let shown =
-                String::from_utf8(form.format_reply(&value, &[b"x".to_vec()], Dialect::RedisCli))
+                String::from_utf8(form.format_reply(&value, &[b"x".to_vec()], CliFlavor::RedisCli))
                     .unwrap();
             assert_eq!(shown, text, "{form:?} of {protocol:?}");
         }
@@ -291,7 +291,7 @@ mod tests {
     fn quoted_json_is_ascii() {
         let value = Value::Bulk("é\n".into());
         assert_eq!(
-            ReplyFormat::QuotedJson.format_reply(&value, &[], Dialect::RedisCli),
+            ReplyFormat::QuotedJson.format_reply(&value, &[], CliFlavor::RedisCli),
             b"\"\\\\xc3\\\\xa9\\\\n\"\n"
         );
     }

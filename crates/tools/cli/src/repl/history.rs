@@ -19,7 +19,7 @@ pub fn path(variable: impl Fn(&str) -> Option<OsString>) -> Option<PathBuf> {
 
 /// Returns whether a line may contain a password, in which case it must not be saved to the
 /// history.
-pub fn is_secret(line: &str) -> bool {
+pub fn may_contain_secret(line: &str) -> bool {
     let words: Vec<String> = match split(line) {
         Some(words) => {
             words.iter().map(|word| String::from_utf8_lossy(word).to_ascii_lowercase()).collect()
@@ -67,10 +67,10 @@ mod tests {
             "migrate h 1 k 0 1 auth x",
             "auth \"unclosed",
         ] {
-            assert!(is_secret(secret), "{secret}");
+            assert!(may_contain_secret(secret), "{secret}");
         }
         for open in ["get auth", "HELLO 3", "acl list", "config get requirepass", "set k v", ""] {
-            assert!(!is_secret(open), "{open}");
+            assert!(!may_contain_secret(open), "{open}");
         }
     }
 

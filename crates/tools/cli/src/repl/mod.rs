@@ -23,4 +23,4 @@ pub mod words;
 pub use batch::BatchRunner;
 pub use forms::ReplyFormat;
 pub use printer::{OnError, Printer};
-pub use session::{OnMoved, Session};
+pub use session::{RedirectPolicy, Session};

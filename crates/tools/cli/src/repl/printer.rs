@@ -10,7 +10,7 @@ use super::render::escape_control_chars;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result, warn};
 use crate::output::Output;
-use crate::remote::Dialect;
+use crate::remote::CliFlavor;
 
 /// How the printer handles an error reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,7 +23,7 @@ pub enum OnError {
 pub struct Printer<'a> {
     output: &'a mut Output,
     form: ReplyFormat,
-    dialect: Dialect,
+    dialect: CliFlavor,
     on_error: OnError,
     /// Whether a reply was an error, or a line was skipped.
     has_failed: bool,
@@ -33,7 +33,7 @@ impl<'a> Printer<'a> {
     pub fn new(
         output: &'a mut Output,
         form: ReplyFormat,
-        dialect: Dialect,
+        dialect: CliFlavor,
         on_error: OnError,
     ) -> Self {
         Printer { output, form, dialect, on_error, has_failed: false }
@@ -46,7 +46,7 @@ impl<'a> Printer<'a> {
         }
         self.has_failed |= has_error(value);
         let mut bytes = self.form.format_reply(value, words, self.dialect);
-        if self.dialect == Dialect::Aryavarth && self.is_raw() && io::stdout().is_terminal() {
+        if self.dialect == CliFlavor::Aryavarth && self.is_raw() && io::stdout().is_terminal() {
             bytes = escape_control_chars(&bytes);
         }
         self.output.write_bytes(&bytes)?;
@@ -59,7 +59,7 @@ impl<'a> Printer<'a> {
     }
 
     pub(super) fn print_redirect(&mut self, moved: &ErrorReply, place: &NodeAddress) -> Result<()> {
-        if self.dialect != Dialect::RedisCli || self.form != ReplyFormat::Formatted {
+        if self.dialect != CliFlavor::RedisCli || self.form != ReplyFormat::Formatted {
             return Ok(());
         }
         let slot = moved.details().and_then(|details| details.split(' ').next());
@@ -70,7 +70,7 @@ impl<'a> Printer<'a> {
     }
 
     pub(super) fn print_subscribe_notice(&mut self) -> Result<()> {
-        if self.dialect != Dialect::RedisCli || self.is_raw() {
+        if self.dialect != CliFlavor::RedisCli || self.is_raw() {
             return Ok(());
         }
         self.print_notice("Reading messages... (press Ctrl-C to quit)")
@@ -79,7 +79,7 @@ impl<'a> Printer<'a> {
     /// Reports that line `number` of standard input was skipped because of an unclosed quote.
     pub(super) fn print_skipped_line(&mut self, number: u64) -> Result<()> {
         self.has_failed = true;
-        if self.dialect == Dialect::RedisCli {
+        if self.dialect == CliFlavor::RedisCli {
             return self.print_notice("Invalid argument(s)");
         }
         let message = format!("<stdin>:{number}: a quote is not closed; line skipped");

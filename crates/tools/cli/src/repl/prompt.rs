@@ -13,17 +13,17 @@ use rustyline::history::FileHistory;
 use rustyline::validate::Validator;
 use rustyline::{CompletionType, Config, Context, Editor, Helper};
 
-use super::complete::{Commands, is_help};
+use super::complete::{CommandDocs, is_help_command};
 use super::forms::ReplyFormat;
 use super::history;
 use super::printer::{OnError, Printer};
-use super::session::{OnMoved, Session, WaitOutcome};
+use super::session::{RedirectPolicy, Session, WaitOutcome};
 use super::words::{repeat_count, split};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::files::make_private_directory;
 use crate::output::Output;
-use crate::remote::{Dialect, Endpoint};
+use crate::remote::{CliFlavor, Endpoint};
 
 /// Escape sequences for grey text and for the default color.
 const FAINT: [&str; 2] = ["\x1b[90m", "\x1b[0m"];
@@ -37,7 +37,7 @@ exit, quit, Ctrl-D  leave; Ctrl-C cancels the line, or stops waiting for a reply
 
 /// Completion, hints and validation for the line editor.
 struct EditorHelper {
-    commands: Commands,
+    commands: CommandDocs,
 }
 
 /// Grey text after the cursor that is not part of the line.
@@ -109,9 +109,9 @@ fn catch_interrupts(interrupted: Arc<AtomicBool>) -> Result<()> {
 /// Runs the interactive prompt until the user exits. It behaves the same for `aryavarth cli` and
 /// `redis-cli`.
 pub fn run(endpoint: &Endpoint, form: ReplyFormat, output: &mut Output) -> Result<()> {
-    let dialect = Dialect::Aryavarth;
+    let dialect = CliFlavor::Aryavarth;
     let session =
-        &mut Session::new(Endpoint { dialect, ..endpoint.clone() }, OnMoved::Follow, None);
+        &mut Session::new(Endpoint { dialect, ..endpoint.clone() }, RedirectPolicy::Follow, None);
     let printer = &mut Printer::new(output, form, dialect, OnError::Print);
     let config = Config::builder()
         .completion_type(CompletionType::List)
@@ -131,7 +131,7 @@ pub fn run(endpoint: &Endpoint, form: ReplyFormat, output: &mut Output) -> Resul
     }
     let first = session.connect();
     report_connection(session, first, printer)?;
-    editor.set_helper(Some(EditorHelper { commands: Commands::default() }));
+    editor.set_helper(Some(EditorHelper { commands: CommandDocs::default() }));
     let mut is_known = false;
     loop {
         if !is_known && let Some(commands) = session.fetch_command_docs() {
@@ -146,13 +146,13 @@ pub fn run(endpoint: &Endpoint, form: ReplyFormat, output: &mut Output) -> Resul
         };
         // Pasted text may have several lines.
         for line in typed.lines() {
-            if !line.trim().is_empty() && !history::is_secret(line) {
+            if !line.trim().is_empty() && !history::may_contain_secret(line) {
                 remember(&mut editor, line, place.as_ref());
             }
             let commands = editor.helper().map(|assistant| &assistant.commands);
             // Reload an empty command list after a login, because the server may only reveal it to
             // authenticated users.
-            is_known &= !(is_login(line) && commands.is_some_and(Commands::is_empty));
+            is_known &= !(is_login(line) && commands.is_some_and(CommandDocs::is_empty));
             let next = execute_line(line, commands, session, printer)?;
             if next == Next::Leave {
                 return Ok(());
@@ -186,7 +186,7 @@ fn is_login(line: &str) -> bool {
 /// Executes one input line, either locally (`help`, `exit`) or by sending it to the server.
 fn execute_line(
     line: &str,
-    commands: Option<&Commands>,
+    commands: Option<&CommandDocs>,
     session: &mut Session,
     printer: &mut Printer<'_>,
 ) -> Result<Next> {
@@ -200,7 +200,7 @@ fn execute_line(
     match own.as_deref() {
         None | Some("clear") => return Ok(Next::Line),
         Some("exit" | "quit") => return Ok(Next::Leave),
-        Some(word) if is_help(word) => {
+        Some(word) if is_help_command(word) => {
             printer.print_notice(&help(&words[1..], commands))?;
             return Ok(Next::Line);
         }
@@ -233,7 +233,7 @@ fn execute_line(
     Ok(Next::Line)
 }
 
-fn help(words: &[Vec<u8>], commands: Option<&Commands>) -> String {
+fn help(words: &[Vec<u8>], commands: Option<&CommandDocs>) -> String {
     if words.is_empty() {
         return HELP.to_owned();
     }

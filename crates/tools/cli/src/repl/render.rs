@@ -2,7 +2,7 @@
 
 use aryavarth_resp::Value;
 
-use super::words::quote;
+use super::words::append_quoted;
 
 /// Commands that reply with preformatted multi-line text, which is printed without quoting.
 const PLAIN: [&[&str]; 10] = [
@@ -71,7 +71,7 @@ fn formatted(value: &Value, prefix: &str, text: &mut String) {
         Value::Double(number) => text.push_str(&format!("(double) {number}\n")),
         Value::Boolean(truth) => text.push_str(&format!("({truth})\n")),
         Value::Bulk(bytes) => {
-            quote(bytes, text);
+            append_quoted(bytes, text);
             text.push('\n');
         }
         Value::Error(error) => {
@@ -170,13 +170,14 @@ mod tests {
     use aryavarth_resp::ReplyDecoder;
 
     use super::*;
-    use crate::remote::Dialect;
+    use crate::remote::CliFlavor;
     use crate::repl::ReplyFormat;
 
     fn shown(protocol: &str, form: ReplyFormat) -> String {
         let decoded = ReplyDecoder::default().decode(&mut protocol.as_bytes());
         let value = decoded.unwrap().unwrap();
-        String::from_utf8(form.format_reply(&value, &[b"x".to_vec()], Dialect::Aryavarth)).unwrap()
+        String::from_utf8(form.format_reply(&value, &[b"x".to_vec()], CliFlavor::Aryavarth))
+            .unwrap()
     }
 
     #[test]
@@ -234,7 +235,7 @@ mod tests {
         );
         let value = Value::Bulk(vec![0xff]);
         assert_eq!(
-            ReplyFormat::Json.format_reply(&value, &[], Dialect::Aryavarth),
+            ReplyFormat::Json.format_reply(&value, &[], CliFlavor::Aryavarth),
             b"{\"base64\":\"/w==\"}\n"
         );
     }
@@ -247,7 +248,7 @@ mod tests {
         let value = Value::Bulk(b"id=1 name=\x1b]0;x\x07".to_vec());
         let words = [b"CLIENT".to_vec(), b"LIST".to_vec()];
         assert_eq!(
-            ReplyFormat::Formatted.format_reply(&value, &words, Dialect::Aryavarth),
+            ReplyFormat::Formatted.format_reply(&value, &words, CliFlavor::Aryavarth),
             b"id=1 name=\\x1b]0;x\\x07\n"
         );
     }
@@ -257,7 +258,7 @@ mod tests {
         let value = Value::Bulk(b"# Server\r\nversion:1\r\n".to_vec());
         let words = [b"INFO".to_vec(), b"server".to_vec()];
         assert_eq!(
-            ReplyFormat::Formatted.format_reply(&value, &words, Dialect::Aryavarth),
+            ReplyFormat::Formatted.format_reply(&value, &words, CliFlavor::Aryavarth),
             b"# Server\r\nversion:1\n"
         );
     }

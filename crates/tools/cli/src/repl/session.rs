@@ -11,13 +11,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use aryavarth_client::{ConnectionError, Login, NodeAddress, RedirectTracker, moved_to};
+use aryavarth_client::{
+    ConnectionError, LoginCredentials, NodeAddress, RedirectTracker, parse_moved_target,
+};
 use aryavarth_resp::{Command, ErrorReply, Value};
 
-use super::complete::Commands;
+use super::complete::CommandDocs;
 use super::printer::Printer;
 use crate::failure::Result;
-use crate::remote::{CommandEffect, Dialect, Endpoint, Protocol, ServerConnection};
+use crate::remote::{CliFlavor, CommandAccess, Endpoint, Protocol, ServerConnection};
 
 /// How often to check for Ctrl-C while waiting for a reply.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -26,7 +28,7 @@ const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Whether a `MOVED` redirection is followed or printed as an error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OnMoved {
+pub enum RedirectPolicy {
     Follow,
     Print,
 }
@@ -50,7 +52,7 @@ enum Asked {
 pub struct Session {
     endpoint: Endpoint,
     link: Option<ServerConnection>,
-    on_moved: OnMoved,
+    on_moved: RedirectPolicy,
     /// Whether a transaction is open.
     in_transaction: bool,
     /// Set by the Ctrl-C handler, and cleared when it is read.
@@ -61,14 +63,14 @@ pub struct Session {
 
 impl Session {
     /// Creates a session without connecting yet. `timeout` applies only to non-blocking commands.
-    pub fn new(endpoint: Endpoint, on_moved: OnMoved, timeout: Option<Duration>) -> Session {
+    pub fn new(endpoint: Endpoint, on_moved: RedirectPolicy, timeout: Option<Duration>) -> Session {
         let link = None;
         let in_transaction = false;
         let interrupted = Arc::default();
         Session { endpoint, link, on_moved, in_transaction, interrupted, timeout }
     }
 
-    pub fn dialect(&self) -> Dialect {
+    pub fn dialect(&self) -> CliFlavor {
         self.endpoint.dialect
     }
 
@@ -97,10 +99,10 @@ impl Session {
 
     /// Fetches the documentation of the server's commands. Returns `None` if the session is not
     /// connected.
-    pub fn fetch_command_docs(&mut self) -> Option<Commands> {
+    pub fn fetch_command_docs(&mut self) -> Option<CommandDocs> {
         let link = self.link.as_mut()?;
         link.set_timeout(Some(TIMEOUT));
-        let commands = Commands::fetch(link);
+        let commands = CommandDocs::fetch(link);
         link.set_timeout(Some(POLL_INTERVAL));
         // Disconnect after an error, so that a late reply is not mistaken for the reply to the next
         // command.
@@ -186,7 +188,7 @@ impl Session {
         let there = self.endpoint.for_node(place);
         let here = std::mem::replace(&mut self.endpoint, there);
         let connected = self.connect();
-        if connected.is_err() && self.dialect() == Dialect::Aryavarth {
+        if connected.is_err() && self.dialect() == CliFlavor::Aryavarth {
             self.endpoint = here;
         }
         connected
@@ -196,9 +198,9 @@ impl Session {
     /// followed.
     fn redirection(&self, error: &ErrorReply, moves: &mut RedirectTracker) -> Option<NodeAddress> {
         match self.dialect() {
-            _ if self.on_moved == OnMoved::Print || self.in_transaction => None,
-            Dialect::Aryavarth => moves.follow_redirect(error),
-            Dialect::RedisCli => moved_to(error),
+            _ if self.on_moved == RedirectPolicy::Print || self.in_transaction => None,
+            CliFlavor::Aryavarth => moves.follow_redirect(error),
+            CliFlavor::RedisCli => parse_moved_target(error),
         }
     }
 
@@ -209,8 +211,8 @@ impl Session {
         moves: &mut RedirectTracker,
         printer: &mut Printer<'_>,
     ) -> Result<Asked> {
-        if let Err(broken) = self.link()?.send(&words.iter().collect::<Command>().packed()) {
-            return self.fail(&broken, CommandEffect::Reads);
+        if let Err(broken) = self.link()?.send(&words.iter().collect::<Command>().to_resp_bytes()) {
+            return self.fail(&broken, CommandAccess::Reads);
         }
         // Counts the outstanding replies. Once it reaches zero, the connection only streams
         // messages, as after `SUBSCRIBE` or `MONITOR`.
@@ -221,7 +223,7 @@ impl Session {
         loop {
             match self.link()?.receive() {
                 Ok(value) if left == 0 || is_message(&value) => {
-                    if self.dialect() == Dialect::Aryavarth
+                    if self.dialect() == CliFlavor::Aryavarth
                         || is_endless(words, &value)
                         || left == 0
                     {
@@ -259,7 +261,7 @@ impl Session {
         }
     }
 
-    fn fail(&mut self, broken: &ConnectionError, effect: CommandEffect) -> Result<Asked> {
+    fn fail(&mut self, broken: &ConnectionError, effect: CommandAccess) -> Result<Asked> {
         let failure = self.link()?.connection_lost_error(broken, effect);
         self.disconnect();
         Err(failure)
@@ -275,7 +277,7 @@ impl Session {
             ["select", number] if is_done => {
                 self.endpoint.address.database = number.parse().ok();
             }
-            _ if self.dialect() == Dialect::RedisCli => {}
+            _ if self.dialect() == CliFlavor::RedisCli => {}
             ["multi"] if is_done => self.in_transaction = true,
             ["exec" | "discard"] => self.in_transaction = false,
             ["reset"] if !matches!(reply, Value::Error(_)) => {
@@ -315,18 +317,18 @@ fn lowered(words: &[Vec<u8>]) -> Vec<String> {
     words.iter().map(|word| String::from_utf8_lossy(word).to_ascii_lowercase()).collect()
 }
 
-fn login(words: &[Vec<u8>]) -> Option<Login> {
+fn login(words: &[Vec<u8>]) -> Option<LoginCredentials> {
     let text = |word: &[u8]| String::from_utf8(word.to_vec()).ok();
     match words {
-        [password] => Some(Login { user: None, password: password.clone() }),
-        [user, password] => Some(Login { user: text(user), password: password.clone() }),
+        [password] => Some(LoginCredentials { user: None, password: password.clone() }),
+        [user, password] => Some(LoginCredentials { user: text(user), password: password.clone() }),
         _ => None,
     }
 }
 
 /// Classifies a command as a read, for which a lost reply is harmless, or as a possible write. Only
 /// the most common read commands are recognized.
-fn effect(words: &[Vec<u8>]) -> CommandEffect {
+fn effect(words: &[Vec<u8>]) -> CommandAccess {
     const READING: [&str; 18] = [
         "get",
         "mget",
@@ -350,7 +352,7 @@ fn effect(words: &[Vec<u8>]) -> CommandEffect {
     let is_reading = words.first().is_some_and(|word| {
         READING.iter().any(|known| word.eq_ignore_ascii_case(known.as_bytes()))
     });
-    if is_reading { CommandEffect::Reads } else { CommandEffect::Writes }
+    if is_reading { CommandAccess::Reads } else { CommandAccess::Writes }
 }
 
 fn is_named(words: &[Vec<u8>], names: &[&str]) -> bool {
@@ -392,8 +394,8 @@ mod tests {
     use super::*;
 
     fn session() -> Session {
-        let endpoint = Endpoint::plain(Address::local(), Duration::from_secs(1));
-        Session::new(endpoint, OnMoved::Follow, None)
+        let endpoint = Endpoint::plaintext(Address::local(), Duration::from_secs(1));
+        Session::new(endpoint, RedirectPolicy::Follow, None)
     }
 
     fn words(line: &str) -> Vec<Vec<u8>> {

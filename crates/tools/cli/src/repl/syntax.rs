@@ -33,7 +33,7 @@ pub struct Argument {
 
 impl Argument {
     /// Formats the argument in documentation syntax, with brackets around optional parts.
-    pub fn text(&self) -> String {
+    pub fn format_syntax(&self) -> String {
         let once = self.once();
         let text = match (self.is_multiple, &self.token) {
             (false, _) => once,
@@ -122,16 +122,19 @@ impl Argument {
 }
 
 fn joined(arguments: &[Argument], separator: &str) -> String {
-    arguments.iter().map(Argument::text).collect::<Vec<_>>().join(separator)
+    arguments.iter().map(Argument::format_syntax).collect::<Vec<_>>().join(separator)
 }
 
 /// Formats a complete argument list in documentation syntax.
-pub fn text(arguments: &[Argument]) -> String {
+pub fn format_arguments(arguments: &[Argument]) -> String {
     joined(arguments, " ")
 }
 
 /// Formats the arguments that can still follow the already typed `words`.
-pub fn remaining<'a>(arguments: &[Argument], words: impl Iterator<Item = &'a str>) -> String {
+pub fn remaining_arguments_hint<'a>(
+    arguments: &[Argument],
+    words: impl Iterator<Item = &'a str>,
+) -> String {
     let mut left = arguments.to_vec();
     for word in words {
         let token = left
@@ -169,7 +172,7 @@ fn again(argument: &Argument) -> String {
     if argument.is_multiple && argument.is_optional && argument.token.is_none() {
         return format!("[{} ...]", argument.once());
     }
-    argument.text()
+    argument.format_syntax()
 }
 
 #[cfg(test)]
@@ -212,21 +215,21 @@ mod tests {
     }
 
     fn hint(arguments: &[Argument], line: &str) -> String {
-        remaining(arguments, line.split_whitespace())
+        remaining_arguments_hint(arguments, line.split_whitespace())
     }
 
     #[test]
     fn the_syntax_is_as_documented() {
-        assert_eq!(text(&set()), "key value [NX|XX] [GET] [EX seconds|KEEPTTL]");
+        assert_eq!(format_arguments(&set()), "key value [NX|XX] [GET] [EX seconds|KEEPTTL]");
         let many = Argument { is_multiple: true, ..value("key") };
-        assert_eq!(many.text(), "key [key ...]");
+        assert_eq!(many.format_syntax(), "key [key ...]");
         let pair = ArgumentKind::Block(vec![value("key"), value("value")]);
         let pairs = Argument { kind: pair, is_multiple: true, ..value("data") };
-        assert_eq!(pairs.text(), "key value [key value ...]");
+        assert_eq!(pairs.format_syntax(), "key value [key value ...]");
         let get = Argument { is_multiple: true, repeats_token: true, ..with("GET", "pattern") };
-        assert_eq!(optional(get.clone()).text(), "[GET pattern [GET pattern ...]]");
+        assert_eq!(optional(get.clone()).format_syntax(), "[GET pattern [GET pattern ...]]");
         let keys = Argument { repeats_token: false, ..get };
-        assert_eq!(keys.text(), "GET pattern [pattern ...]");
+        assert_eq!(keys.format_syntax(), "GET pattern [pattern ...]");
     }
 
     #[test]

@@ -30,15 +30,15 @@ pub fn repeat_count(words: &[Vec<u8>]) -> Option<i64> {
 }
 
 /// Returns `bytes` as a double-quoted, escaped string.
-pub fn quoted(bytes: &[u8]) -> String {
+pub fn quote_bytes(bytes: &[u8]) -> String {
     let mut text = String::new();
-    quote(bytes, &mut text);
+    append_quoted(bytes, &mut text);
     text
 }
 
 /// Appends `bytes` as a double-quoted, escaped string, as `redis-cli` does. [`split`] reverses the
 /// encoding.
-pub fn quote(bytes: &[u8], text: &mut String) {
+pub fn append_quoted(bytes: &[u8], text: &mut String) {
     text.push('"');
     for byte in bytes {
         match byte {
@@ -89,7 +89,7 @@ mod tests {
     fn what_is_quoted_is_read_back() {
         let every_byte: Vec<u8> = (0..=255).collect();
         let mut text = String::new();
-        quote(&every_byte, &mut text);
+        append_quoted(&every_byte, &mut text);
         assert_eq!(words(&text), [every_byte]);
         assert!(text.is_ascii());
     }

@@ -2,9 +2,9 @@
 //! form that a server expects.
 
 use aryavarth::KvStore;
-use aryavarth_query::Definition;
+use aryavarth_query::IndexDefinition;
 use aryavarth_topology::reserved::FUNCTIONS;
-use aryavarth_types::catalog::{self, CatalogEntry, IfExists, MAX_BYTES};
+use aryavarth_types::catalog::{self, CatalogEntry, ConflictPolicy, MAX_BYTES};
 
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
@@ -27,7 +27,7 @@ pub fn catalog_entries(stored: Option<Vec<u8>>) -> Result<Vec<CatalogEntry>> {
 /// Fails with [`Exit::Input`] if the entry is an index definition that a server would reject.
 pub fn check_index(entry: &CatalogEntry) -> Result<()> {
     let CatalogEntry::Index(index) = entry else { return Ok(()) };
-    Definition::from_entry(index).map(drop).map_err(|error| {
+    IndexDefinition::from_entry(index).map(drop).map_err(|error| {
         let name = index.name.escape_ascii();
         let why = error.to_string();
         let text = format!("the search index \"{name}\" is invalid: {}", why.escape_debug());
@@ -40,7 +40,7 @@ pub fn check_index(entry: &CatalogEntry) -> Result<()> {
 pub(super) fn add(
     store: &KvStore,
     entry: &CatalogEntry,
-    if_exists: IfExists,
+    if_exists: ConflictPolicy,
 ) -> Result<AddEntryOutcome> {
     check_index(entry)?;
     let mut entries = catalog_entries(store.get(FUNCTIONS)?)?;
@@ -48,7 +48,7 @@ pub(super) fn add(
         |it: &CatalogEntry| it.is_index() == entry.is_index() && it.name() == entry.name();
     let known = entries.iter().position(has_name).map(|place| entries.remove(place));
     let mut entry = entry.clone();
-    match (known.filter(|_| if_exists == IfExists::Refuse), &mut entry) {
+    match (known.filter(|_| if_exists == ConflictPolicy::Refuse), &mut entry) {
         (Some(CatalogEntry::Index(known)), CatalogEntry::Index(new))
             if known.words == new.words =>
         {
@@ -70,5 +70,5 @@ pub(super) fn add(
 
 fn share_a_name(one: &CatalogEntry, other: &CatalogEntry) -> bool {
     let (CatalogEntry::Index(one), CatalogEntry::Index(other)) = (one, other) else { return false };
-    one.names().any(|name| other.name == *name || other.aliases.contains(name))
+    one.name_and_aliases().any(|name| other.name == *name || other.aliases.contains(name))
 }

@@ -7,7 +7,7 @@ use aryavarth_topology::reserved::{
 };
 use aryavarth_topology::{CHANGES, Database, ShardId, Topology};
 
-use super::large_collections::LargeCollections;
+use super::large_collections::LargeCollectionReader;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 
@@ -17,14 +17,14 @@ pub struct Directory {
     /// Whether the keyspace was selected explicitly with `--keyspace`.
     pub is_named: bool,
     /// Reassembles large collections from their elements, for any keyspace.
-    pub large_collections: LargeCollections,
+    pub large_collections: LargeCollectionReader,
 }
 
 impl Directory {
     /// Selects the keyspace `name`, or the default keyspace if it is `None`. Fails with
     /// [`Exit::NotFound`] if there is no such keyspace.
     pub fn new(store: KvStore, name: Option<&str>) -> Result<Directory> {
-        let large_collections = LargeCollections::open(&store)?;
+        let large_collections = LargeCollectionReader::open(&store)?;
         let Some(name) = name else {
             let keyspace = Keyspace::clone(&store);
             return Ok(Directory { store, keyspace, is_named: false, large_collections });
@@ -39,7 +39,7 @@ impl Directory {
     /// collections, the change stream and staged data.
     pub fn keyspaces(&self) -> Vec<KeyspaceInfo> {
         let all = self.store.keyspaces().into_iter();
-        let all = all.filter(|it| Database::staged_with_name(&it.name).is_none());
+        let all = all.filter(|it| Database::from_staged_keyspace_name(&it.name).is_none());
         let is_of_changes = |name: &str| name == CHANGES.name && changes(&self.store).is_some();
         all.filter(|it| {
             !self.large_collections.is_elements_keyspace(&it.name) && !is_of_changes(&it.name)
@@ -77,7 +77,7 @@ pub fn saved_topology(store: &KvStore) -> Option<Topology> {
 
 /// Fails if a server was stopped midway through replacing its data: after it began removing the old
 /// data, but before the new data was in place.
-pub fn reject_partial_replacement(store: &KvStore) -> Result<()> {
+pub fn check_no_interrupted_restore(store: &KvStore) -> Result<()> {
     let name = Database::FIRST.staged().keyspace_name();
     let Some(known) = store.keyspaces().into_iter().find(|it| it.name == name) else {
         return Ok(());

@@ -2,12 +2,12 @@
 
 use std::sync::mpsc::{self, Receiver, Sender};
 
-use aryavarth::{Effect, Keyspace, ValueTag, WriteBatch};
+use aryavarth::{Keyspace, ValueTag, WriteBatch, WriteEffect};
 use aryavarth_topology::{Database, ELEMENTS, Slot};
 use aryavarth_types::blocks::{RecordSink, write_collection};
-use aryavarth_types::catalog::{CatalogEntry, IfExists};
+use aryavarth_types::catalog::{CatalogEntry, ConflictPolicy};
 use aryavarth_types::elements::{CollectionId, ElementSink, ElementSplitStatus, MIN_SPLIT_LENGTH};
-use aryavarth_types::types::{self, ScatterOutcome, ValueType, is_root};
+use aryavarth_types::types::{self, ValueSplitOutcome, ValueType, is_root};
 
 use super::Directory;
 use super::catalog::{self, AddEntryOutcome};
@@ -46,7 +46,7 @@ impl Batch {
     }
 
     /// Returns the total size of the batch's keys and values, in bytes.
-    pub fn bytes(&self) -> u64 {
+    pub fn size_bytes(&self) -> u64 {
         self.bytes
     }
 
@@ -69,7 +69,7 @@ impl Batch {
             let root = write_elements(directory, (&key, &value, tag), &mut batch)?;
             let (value, tag) = root.unwrap_or((value, tag));
             let (value, expires_at) = types::encode_record(tag, value, expires_at);
-            batch.push(&key, Effect::Set { value: &value, tag, expires_at });
+            batch.push(&key, WriteEffect::Set { value: &value, tag, expires_at });
         }
         Ok(batch)
     }
@@ -94,17 +94,17 @@ fn write_elements(
     let Some(value_type) = ValueType::from_record(tag, value) else { return Ok(None) };
     // This fails if an application has its own keyspace with the same name. The value is then
     // stored unsplit.
-    let elements = store.numbered_keyspace(ELEMENTS.number, ELEMENTS.name, Keyspace::ordered());
+    let elements = store.keyspace_with_number(ELEMENTS.number, ELEMENTS.name, Keyspace::ordered());
     let Ok(elements) = elements else { return Ok(None) };
     let id = CollectionId::new(Slot::for_key(key), fastrand::u64(..));
     let mut sink = DirectorySink { elements, pending: WriteBatch::new() };
     let mut scatter = |put: &mut ElementSink<'_>| {
         types::split_into_elements(tag, value, put)
-            .unwrap_or(ScatterOutcome::new(ElementSplitStatus::No, None))
+            .unwrap_or(ValueSplitOutcome::new(ElementSplitStatus::No, None))
     };
     let Some(root) = write_collection(id, &mut scatter, &mut sink)? else { return Ok(None) };
     sink.elements.write(&sink.pending)?;
-    let (element, owner) = id.owner_record(keyspace.number(), key);
+    let (element, owner) = id.encode_owner_record(keyspace.number(), key);
     batch.in_keyspace(ELEMENTS.number).set(element, owner);
     batch.in_keyspace(keyspace.number());
     Ok(Some((root, value_type.root_tag())))
@@ -119,7 +119,7 @@ struct DirectorySink {
 impl RecordSink for DirectorySink {
     type Error = aryavarth::Error;
 
-    fn write(&mut self, key: &[u8], effect: Effect<'_>) -> aryavarth::Result<()> {
+    fn write(&mut self, key: &[u8], effect: WriteEffect<'_>) -> aryavarth::Result<()> {
         self.pending.push(key, effect);
         if self.pending.bytes() >= ELEMENT_BATCH_BYTES {
             self.elements.write(&self.pending)?;
@@ -153,7 +153,7 @@ pub struct RejectedRecord {
 }
 
 /// The destination of a bulk load. Batches are stored in the order in which they are submitted.
-pub enum Ingest {
+pub enum IngestTarget {
     Directory(DirectoryIngest),
     Server(Box<RemoteIngest>),
     Cluster(Box<ClusterIngest>),
@@ -165,17 +165,17 @@ pub struct DirectoryIngest {
     outcomes: (Sender<BatchOutcome>, Receiver<BatchOutcome>),
 }
 
-impl Ingest {
-    pub fn into_directory(directory: Directory) -> Ingest {
-        Ingest::Directory(DirectoryIngest { directory, outcomes: mpsc::channel() })
+impl IngestTarget {
+    pub fn for_directory(directory: Directory) -> IngestTarget {
+        IngestTarget::Directory(DirectoryIngest { directory, outcomes: mpsc::channel() })
     }
 
     /// Returns the maximum number of batches that may be in flight.
     pub fn max_in_flight_batches(&self) -> usize {
         match self {
-            Ingest::Directory(_) => DIRECTORY_WINDOW,
-            Ingest::Server(_) => SERVER_WINDOW,
-            Ingest::Cluster(_) => 1,
+            IngestTarget::Directory(_) => DIRECTORY_WINDOW,
+            IngestTarget::Server(_) => SERVER_WINDOW,
+            IngestTarget::Cluster(_) => 1,
         }
     }
 
@@ -183,9 +183,9 @@ impl Ingest {
     /// would use for it. No batch may be in flight.
     pub fn select(&mut self, database: u64) -> Result<()> {
         match self {
-            Ingest::Server(server) => server.select(database),
-            Ingest::Cluster(cluster) => cluster.select(database),
-            Ingest::Directory(DirectoryIngest { directory, .. }) => {
+            IngestTarget::Server(server) => server.select(database),
+            IngestTarget::Cluster(cluster) => cluster.select(database),
+            IngestTarget::Directory(DirectoryIngest { directory, .. }) => {
                 let database = u16::try_from(database).map(Database).map_err(|_| {
                     let text = format!("database {database}: the highest possible one is 65535");
                     Failure::new(Exit::Input, text)
@@ -197,7 +197,7 @@ impl Ingest {
                 let number = database.keyspace_number();
                 let name = database.keyspace_name();
                 let keyspace =
-                    directory.store.numbered_keyspace(number, &name, Keyspace::hashed())?;
+                    directory.store.keyspace_with_number(number, &name, Keyspace::hashed())?;
                 directory.keyspace = keyspace;
                 Ok(())
             }
@@ -206,26 +206,28 @@ impl Ingest {
 
     /// Adds a function library or index definition. No batch may be in flight. Only a running
     /// server validates the entry fully; a server ignores stored entries that it cannot load.
-    pub fn add_entry(
+    pub fn add_catalog_entry(
         &mut self,
         entry: &CatalogEntry,
-        if_exists: IfExists,
+        if_exists: ConflictPolicy,
     ) -> Result<AddEntryOutcome> {
         match self {
-            Ingest::Directory(ingest) => catalog::add(&ingest.directory.store, entry, if_exists),
-            Ingest::Server(server) => server.add_entry(entry, if_exists),
-            Ingest::Cluster(cluster) => cluster.add_entry(entry, if_exists),
+            IngestTarget::Directory(ingest) => {
+                catalog::add(&ingest.directory.store, entry, if_exists)
+            }
+            IngestTarget::Server(server) => server.add_catalog_entry(entry, if_exists),
+            IngestTarget::Cluster(cluster) => cluster.add_catalog_entry(entry, if_exists),
         }
     }
 
     /// Submits a batch without waiting for it to be stored.
     pub fn submit(&mut self, batch: Batch) {
         match self {
-            Ingest::Server(server) => server.submit(batch),
-            Ingest::Cluster(cluster) => cluster.submit(batch),
-            Ingest::Directory(DirectoryIngest { directory, outcomes }) => {
+            IngestTarget::Server(server) => server.submit(batch),
+            IngestTarget::Cluster(cluster) => cluster.submit(batch),
+            IngestTarget::Directory(DirectoryIngest { directory, outcomes }) => {
                 let records = batch.len() as u64;
-                let bytes = batch.bytes();
+                let bytes = batch.size_bytes();
                 let outcomes = outcomes.0.clone();
                 let done = move |result: aryavarth::Result<_>| {
                     let result = result.map(|_| Vec::new()).map_err(Into::into);
@@ -244,27 +246,27 @@ impl Ingest {
     /// Returns the outcome of a finished batch, if one is available without blocking.
     pub fn poll(&mut self) -> Option<BatchOutcome> {
         match self {
-            Ingest::Directory(directory) => directory.outcomes.1.try_recv().ok(),
-            Ingest::Server(_) | Ingest::Cluster(_) => None,
+            IngestTarget::Directory(directory) => directory.outcomes.1.try_recv().ok(),
+            IngestTarget::Server(_) | IngestTarget::Cluster(_) => None,
         }
     }
 
     /// Waits for the next result. At least one batch must be in flight.
     pub fn wait(&mut self) -> BatchOutcome {
         match self {
-            Ingest::Directory(directory) => {
+            IngestTarget::Directory(directory) => {
                 directory.outcomes.1.recv().expect("a sender is held right here")
             }
-            Ingest::Server(server) => server.wait().expect("a batch is under way"),
-            Ingest::Cluster(cluster) => cluster.wait().expect("a batch is under way"),
+            IngestTarget::Server(server) => server.wait().expect("a batch is under way"),
+            IngestTarget::Cluster(cluster) => cluster.wait().expect("a batch is under way"),
         }
     }
 
     /// Closes the store. Fails if the writes cannot be synced.
     pub fn close(self) -> Result<()> {
         match self {
-            Ingest::Directory(ingest) => Ok(ingest.directory.store.close()?),
-            Ingest::Server(_) | Ingest::Cluster(_) => Ok(()),
+            IngestTarget::Directory(ingest) => Ok(ingest.directory.store.close()?),
+            IngestTarget::Server(_) | IngestTarget::Cluster(_) => Ok(()),
         }
     }
 }
@@ -276,7 +278,7 @@ mod tests {
     use aryavarth_types::types::Collection;
 
     use super::*;
-    use crate::store::{LargeCollections, Record, RecordDetail, fail_on_unreadable};
+    use crate::store::{LargeCollectionReader, Record, RecordDetail, fail_on_unreadable};
 
     #[test]
     fn a_divided_collection_is_read_as_a_whole() {
@@ -299,9 +301,9 @@ mod tests {
             version: None,
             expires_at: None,
         };
-        let all = LargeCollections::open(&store).unwrap();
+        let all = LargeCollectionReader::open(&store).unwrap();
         let whole = all
-            .resolve(record(&root, root_tag), RecordDetail::Everything, &mut fail_on_unreadable)
+            .load_value(record(&root, root_tag), RecordDetail::Everything, &mut fail_on_unreadable)
             .unwrap();
         assert!(whole == Some(record(&value, tag)));
         let small =

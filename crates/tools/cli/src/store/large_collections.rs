@@ -21,7 +21,7 @@ use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::json_encoding::format_key_for_message;
 
-pub struct LargeCollections {
+pub struct LargeCollectionReader {
     /// The store that holds the elements, or `None` if no server has used it.
     store: Option<KvStore>,
 }
@@ -35,9 +35,9 @@ pub fn fail_on_unreadable(error: Error) -> Result<()> {
     Err(error.into())
 }
 
-impl LargeCollections {
-    pub fn open(store: &KvStore) -> Result<LargeCollections> {
-        Ok(LargeCollections { store: open_elements_keyspace(store)?.map(|_| store.clone()) })
+impl LargeCollectionReader {
+    pub fn open(store: &KvStore) -> Result<LargeCollectionReader> {
+        Ok(LargeCollectionReader { store: open_elements_keyspace(store)?.map(|_| store.clone()) })
     }
 
     /// Returns whether `keyspace` is the internal keyspace that holds collection elements.
@@ -50,7 +50,7 @@ impl LargeCollections {
     ///
     /// Returns `None` if the collection has no elements, because a server treats such a key as
     /// missing.
-    pub fn resolve(
+    pub fn load_value(
         &self,
         record: Record,
         detail: RecordDetail,
@@ -67,18 +67,18 @@ impl LargeCollections {
         if !detail.has_values() {
             return Ok(Some(Record { value: value_type.identifying_prefix(), tag, ..record }));
         }
-        let reader = DumpReader::new(store)?.skipping_unreadable();
-        let packed = reader.pack(record.tag, &record.value, MAX_VALUE_LENGTH);
-        let unreadable = reader.take_unreadable().into_iter().try_for_each(on_unreadable);
-        let packed = unreadable.and(packed.map_err(dump_failure));
+        let reader = DumpReader::new(store)?.skip_unreadable_elements();
+        let packed = reader.read_packed_value(record.tag, &record.value, MAX_VALUE_LENGTH);
+        let unreadable = reader.take_read_errors().into_iter().try_for_each(on_unreadable);
+        let packed = unreadable.and(packed.map_err(failure_from_dump_error));
         let packed =
-            packed.map_err(|failure| failure.prefixed(&format_key_for_message(&record.key)))?;
+            packed.map_err(|failure| failure.with_prefix(&format_key_for_message(&record.key)))?;
         Ok(packed.map(|value| Record { value, tag, ..record }))
     }
 }
 
 /// Converts an error from a [`DumpReader`] to a CLI failure.
-pub fn dump_failure(error: io::Error) -> Failure {
+pub fn failure_from_dump_error(error: io::Error) -> Failure {
     match error.downcast::<Error>() {
         Ok(error) => error.into(),
         Err(error) if error.kind() == ErrorKind::FileTooLarge => {
@@ -99,7 +99,7 @@ mod tests {
     fn an_application_may_have_a_keyspace_of_this_name() {
         let store = KvStore::in_memory().unwrap();
         store.keyspace(ELEMENTS.name, Keyspace::ordered()).unwrap();
-        let all = LargeCollections::open(&store).unwrap();
+        let all = LargeCollectionReader::open(&store).unwrap();
         assert!(!all.is_elements_keyspace(ELEMENTS.name));
     }
 }

@@ -19,12 +19,12 @@ use aryavarth_types::types;
 
 pub use catalog::{AddEntryOutcome, catalog_entries, check_index};
 pub use directory::{
-    Directory, invalidate_change_stream, missing_keyspace_error, reject_partial_replacement,
+    Directory, check_no_interrupted_restore, invalidate_change_stream, missing_keyspace_error,
     saved_topology,
 };
-pub use ingest::{Batch, BatchOutcome, Ingest, RejectedRecord};
+pub use ingest::{Batch, BatchOutcome, IngestTarget, RejectedRecord};
 use large_collections::fail_on_unreadable;
-pub use large_collections::{LargeCollections, dump_failure};
+pub use large_collections::{LargeCollectionReader, failure_from_dump_error};
 pub use span::{Direction, KeyRange};
 
 use crate::failure::Result;
@@ -99,7 +99,7 @@ pub struct Query<'a> {
 
 /// The precondition under which `set` writes a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Condition {
+pub enum SetCondition {
     Always,
     IfAbsent,
     IfPresent,
@@ -108,7 +108,7 @@ pub enum Condition {
 /// The precondition and time to live for a `set` operation.
 #[derive(Clone, Copy, Debug)]
 pub struct SetParams {
-    pub condition: Condition,
+    pub condition: SetCondition,
     /// The time to live. `None` if the key does not expire.
     pub ttl: Option<Duration>,
 }
@@ -129,13 +129,17 @@ pub enum Store {
 }
 
 impl Store {
-    pub fn entry(&mut self, key: &[u8], detail: RecordDetail) -> Result<Option<Record>> {
+    pub fn get_record(&mut self, key: &[u8], detail: RecordDetail) -> Result<Option<Record>> {
         match self {
             Store::Directory(directory) => {
                 let Some(entry) = directory.keyspace.get_entry(key)? else { return Ok(None) };
-                directory.large_collections.resolve(entry.into(), detail, &mut fail_on_unreadable)
+                directory.large_collections.load_value(
+                    entry.into(),
+                    detail,
+                    &mut fail_on_unreadable,
+                )
             }
-            Store::Server(server) => server.entry(key, detail),
+            Store::Server(server) => server.get_record(key, detail),
         }
     }
 
@@ -202,7 +206,7 @@ impl Store {
                     }
                     let all = &directory.large_collections;
                     let record =
-                        all.resolve(entry.into(), query.detail, &mut fail_on_unreadable)?;
+                        all.load_value(entry.into(), query.detail, &mut fail_on_unreadable)?;
                     if let Some(record) = record
                         && each(record)? == IterationControl::Stop
                     {
@@ -235,9 +239,9 @@ pub fn belongs_to_cluster(store: &KvStore) -> bool {
 impl SetParams {
     fn options(self) -> SetOptions<'static> {
         let options = match self.condition {
-            Condition::Always => SetOptions::new(),
-            Condition::IfAbsent => SetOptions::new().only_if_absent(),
-            Condition::IfPresent => SetOptions::new().only_if_present(),
+            SetCondition::Always => SetOptions::new(),
+            SetCondition::IfAbsent => SetOptions::new().only_if_absent(),
+            SetCondition::IfPresent => SetOptions::new().only_if_present(),
         };
         self.ttl.map_or(options, |ttl| options.expire_in(ttl))
     }

@@ -12,7 +12,7 @@ use predicates::prelude::PredicateBooleanExt as _;
 use predicates::str::contains;
 
 use crate::TestDir;
-use crate::ways_out::{reply_to_string, run, run_cli_at, serve_with};
+use crate::ways_out::{reply_to_string, run, run_cli_on_port, start_server};
 
 fn index(name: &str, field: &str) -> String {
     let arguments = format!(r#"["PREFIX","1","{name}:","SCHEMA",{field},"TAG"]"#);
@@ -54,12 +54,12 @@ fn an_import_replaces_no_definition_unasked() {
     let new = library("new") + &index("a", "\"new\"");
     let directory = TestDir::new();
     let served = TestDir::new();
-    let (_server, _, port) = serve_with(&served, &[]);
+    let (_server, _, port) = start_server(&served, &[]);
     let old_file = file(&directory, "old.jsonl", &old);
     let new_file = file(&directory, "new.jsonl", &new);
     for port in [None, Some(port)] {
         let target = |words: &[&str]| match port {
-            Some(port) => run_cli_at(port, &served, words).success(),
+            Some(port) => run_cli_on_port(port, &served, words).success(),
             None => directory.run(words).success(),
         };
         (0..2).for_each(|_| _ = target(&["import", &old_file]).stderr(""));
@@ -78,7 +78,7 @@ fn a_partial_export_or_restore_includes_its_indexes() {
     let all = file(&place, "all.jsonl", &(library("") + &indexes));
     place.text(&["import", &all]);
     assert_eq!(place.text(&["--keyspace", "default", "export", "-"]), indexes);
-    let (_server, _, port) = serve_with(&place, &[]);
+    let (_server, _, port) = start_server(&place, &[]);
     let in_database = |number: u8, words: &[&str]| {
         let url = format!("redis://127.0.0.1:{port}/{number}");
         crate::aryavarth().args(["--addr", &url]).args(words).assert().success()
@@ -87,7 +87,7 @@ fn a_partial_export_or_restore_includes_its_indexes() {
     in_database(1, &["export", "-"]).stdout("");
     in_database(1, &["import", &all]).stderr(contains("only database 0"));
     let to = TestDir::new();
-    run_cli_at(port, &to, &["backup", "copy"]).success();
+    run_cli_on_port(port, &to, &["backup", "copy"]).success();
     to.text(&["restore", "copy", "--prefix", "b:1"]);
     assert_eq!(to.text(&["export", "-"]), index("b", "\"n\""));
 }
@@ -99,7 +99,7 @@ fn a_store_with_the_rdb_form_opens_and_is_converted_by_a_change() {
                 local command = {\"FT.CREATE\", \"i\", \"SCHEMA\", \"n\", \"TAG\"}";
     let store = || KvStore::open(place.store()).unwrap();
     store().set(FUNCTIONS, rdb::encode_functions(&[CatalogEntry::Library(code.into())])).unwrap();
-    let (server, mut client, _) = serve_with(&place, &[]);
+    let (server, mut client, _) = start_server(&place, &[]);
     assert_eq!(reply_to_string(&run(&mut client, "FT.ALIASDEL alias")), "+OK");
     assert_eq!(server.terminate(), Some(0));
     let stored = store().get(FUNCTIONS).unwrap().unwrap();
@@ -111,14 +111,14 @@ fn a_store_with_the_rdb_form_opens_and_is_converted_by_a_change() {
 fn an_import_refuses_an_invalid_definition() {
     let directory = TestDir::new();
     let served = TestDir::new();
-    let (_server, _, port) = serve_with(&served, &[]);
+    let (_server, _, port) = start_server(&served, &[]);
     let valid = index("a", "\"n\"");
     let invalid = index("b", "\"n\"").replace("SCHEMA", "OTHER");
     let all = file(&directory, "all.jsonl", &(valid.clone() + &invalid));
     directory.run(&["import", &all]).code(9).stderr(contains("index \"b\" is invalid"));
     assert_eq!(directory.text(&["export", "-"]), valid);
-    run_cli_at(port, &served, &["import", &all]).failure();
-    run_cli_at(port, &served, &["export", "-"]).stdout(valid);
+    run_cli_on_port(port, &served, &["import", &all]).failure();
+    run_cli_on_port(port, &served, &["export", "-"]).stdout(valid);
 }
 
 #[test]
@@ -130,9 +130,9 @@ fn a_stored_invalid_definition_gets_into_no_backup() {
     let copy = place.path("copy").display().to_string();
     place.run(&["backup", &copy]).code(9).stderr(contains("index \"b\" is invalid"));
     // A server ignores the invalid definition, so backing up through it succeeds.
-    let (_server, _, port) = serve_with(&place, &[]);
+    let (_server, _, port) = start_server(&place, &[]);
     let to = TestDir::new();
-    run_cli_at(port, &to, &["backup", "copy"]).success();
+    run_cli_on_port(port, &to, &["backup", "copy"]).success();
     to.text(&["restore", "copy"]);
     assert_eq!(to.text(&["export", "-"]), "");
 }
@@ -147,38 +147,38 @@ fn an_export_fails_if_the_server_hides_its_functions() {
     let as_redis = format!(r#"ln -s "$0" {0}; exec {0} "$@""#, link.display());
     let _server = setup
         .start_with_shell_prelude(&as_redis, &["--bind 127.0.0.1", "--rename-command FUNCTION ''"]);
-    run_cli_at(port, &place, &["export", "-"]).code(9).stderr(contains("unknown command"));
+    run_cli_on_port(port, &place, &["export", "-"]).code(9).stderr(contains("unknown command"));
 }
 
 #[test]
 fn an_export_fails_if_the_server_cannot_show_its_catalog() {
     let place = TestDir::new();
     KvStore::open(place.store()).unwrap().set(FUNCTIONS, "corrupt").unwrap();
-    let (_server, _, port) = serve_with(&place, &[]);
-    run_cli_at(port, &place, &["export", "all.jsonl"]).code(9).stderr(contains("are invalid"));
-    run_cli_at(port, &place, &["export", "all.jsonl", "--allow-loss"]).success();
+    let (_server, _, port) = start_server(&place, &[]);
+    run_cli_on_port(port, &place, &["export", "all.jsonl"]).code(9).stderr(contains("are invalid"));
+    run_cli_on_port(port, &place, &["export", "all.jsonl", "--allow-loss"]).success();
 }
 
 #[test]
 #[ignore = "long; `.ci/run full` runs it"]
 fn all_accepted_functions_can_be_restored() {
     let place = TestDir::new();
-    let (_server, mut client, port) = serve_with(&place, &[]);
+    let (_server, mut client, port) = start_server(&place, &[]);
     for name in ["a", "b", "c"] {
         let code = code(name, &"x".repeat(6_000_000));
         assert_eq!(reply_to_string(&client.call(&[b"FUNCTION", b"LOAD", code.as_bytes()])), name);
     }
-    run_cli_at(port, &place, &["backup", "copy"]).success();
+    run_cli_on_port(port, &place, &["backup", "copy"]).success();
     run(&mut client, "FUNCTION FLUSH");
-    run_cli_at(port, &place, &["restore", "copy", "--replace"]).success();
+    run_cli_on_port(port, &place, &["restore", "copy", "--replace"]).success();
     assert_eq!(reply_to_string(&run(&mut client, "FCALL c 0")), ":1");
 }
 
 #[test]
 fn a_replica_gets_the_definitions_and_the_keys_of_a_transaction() {
     let places = [TestDir::new(), TestDir::new()];
-    let (_primary, mut primary, port) = serve_with(&places[0], &[]);
-    let (_replica, mut replica, _) = serve_with(&places[1], &[]);
+    let (_primary, mut primary, port) = start_server(&places[0], &[]);
+    let (_replica, mut replica, _) = start_server(&places[1], &[]);
     run(&mut replica, &format!("REPLICAOF 127.0.0.1 {port}"));
     aryavarth_testkit::eventually("the link is up", || {
         replica.info_field("master_link_status") == "up"

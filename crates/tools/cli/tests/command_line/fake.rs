@@ -107,7 +107,7 @@ impl FakeServer {
         self.state.lock().password = Some(password);
     }
 
-    pub fn limit_values(&self, length: usize) {
+    pub fn set_max_value_length(&self, length: usize) {
         self.state.lock().longest_value = Some(length);
     }
 
@@ -146,7 +146,7 @@ impl FakeServer {
     }
 
     /// Adds a non-string value with the given type name and `DUMP` payload.
-    pub fn put_dumped(&self, key: &[u8], kind: &'static str, payload: Vec<u8>) {
+    pub fn put_dump_payload(&self, key: &[u8], kind: &'static str, payload: Vec<u8>) {
         let value = Value::Other(kind, Some(payload));
         self.state.lock().keys.insert(key.to_vec(), (value, None));
     }

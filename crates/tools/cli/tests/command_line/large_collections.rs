@@ -3,11 +3,11 @@
 
 use std::path::Path;
 
-use aryavarth::{Effect, Keyspace, KeyspaceNumber, KvStore, WriteBatch};
+use aryavarth::{Keyspace, KeyspaceNumber, KvStore, WriteBatch, WriteEffect};
 use aryavarth_testkit::{Connection, Reply};
 use aryavarth_topology::{ELEMENTS, Slot};
 use aryavarth_types::elements::{
-    CollectionId, CollectionPart, encode_owner, name_suffix, position_suffix,
+    CollectionId, CollectionPart, encode_name_suffix, encode_owner, encode_position_suffix,
 };
 use aryavarth_types::types::ValueType;
 use serde_json::{Value, json};
@@ -18,11 +18,11 @@ use crate::TestDir;
 /// uses for large collections.
 pub fn create(directory: &Path) {
     let store = KvStore::open(directory).unwrap();
-    store.numbered_keyspace(ELEMENTS.number, ELEMENTS.name, Keyspace::ordered()).unwrap();
+    store.keyspace_with_number(ELEMENTS.number, ELEMENTS.name, Keyspace::ordered()).unwrap();
     let fields = [("name", "john"), ("city", "pune")];
-    let fields = fields.map(|(name, value)| (name_suffix(name.as_bytes()), value));
-    let items =
-        [(1, "a"), (2, "b")].map(|(position, item)| (position_suffix(position).to_vec(), item));
+    let fields = fields.map(|(name, value)| (encode_name_suffix(name.as_bytes()), value));
+    let items = [(1, "a"), (2, "b")]
+        .map(|(position, item)| (encode_position_suffix(position).to_vec(), item));
     write(&store, "user", (ValueType::Hash, CollectionPart::Names), &fields);
     write(&store, "queue", (ValueType::List, CollectionPart::Items), &items);
     store.close().unwrap();
@@ -46,7 +46,7 @@ fn write(
     }
     let root = id.encode_plain_root();
     let tag = value_type.root_tag();
-    let root = Effect::Set { value: &root, tag, expires_at: None };
+    let root = WriteEffect::Set { value: &root, tag, expires_at: None };
     batch.in_keyspace(KeyspaceNumber::DEFAULT).push(key.as_bytes(), root);
     store.write(&batch).unwrap();
 }
@@ -76,13 +76,13 @@ fn records(bytes: &[u8]) -> Vec<Value> {
 fn verify_finds_a_collection_that_contradicts_itself() {
     let place = TestDir::new();
     let store = KvStore::open(place.store()).unwrap();
-    store.numbered_keyspace(ELEMENTS.number, ELEMENTS.name, Keyspace::ordered()).unwrap();
+    store.keyspace_with_number(ELEMENTS.number, ELEMENTS.name, Keyspace::ordered()).unwrap();
     // Write a sorted set member without its entry in the score index.
     write(
         &store,
         "ranks",
         (ValueType::SortedSet, CollectionPart::Names),
-        &[(name_suffix(b"a"), "12345678")],
+        &[(encode_name_suffix(b"a"), "12345678")],
     );
     store.close().unwrap();
     let verified = place.run(&["verify"]).failure();

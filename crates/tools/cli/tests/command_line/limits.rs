@@ -9,7 +9,7 @@ use aryavarth_resp::cmd;
 use aryavarth_testkit::{Connection, Reply, TestCluster, eventually};
 
 use crate::TestDir;
-use crate::ways_out::{Node, TRANSFER_METHODS, reply_to_string, run, serve_with};
+use crate::ways_out::{Node, TRANSFER_METHODS, reply_to_string, run, start_server};
 
 struct Limits {
     settings: &'static [&'static str],
@@ -137,7 +137,7 @@ fn check_all_ways(limits: &'static Limits) {
             }
         };
         let check = || {
-            let mut from = Node::filled_by(TestDir::with(limits.settings), fill);
+            let mut from = Node::start_with_data(TestDir::with(limits.settings), fill);
             let before = contents(&mut from.client);
             let to = TestDir::with(limits.settings);
             way(from, &to);
@@ -181,7 +181,7 @@ fn a_cluster_restores_the_largest_catalog_that_it_accepts() {
     // Start the search close to the limit, to save iterations.
     const FIRST: usize = (384 << 10) - 256;
     let length = FIRST + longest(256, |more| !load(FIRST + more).has_error()).unwrap();
-    let command = cmd("FUNCTION").arg("LOAD").arg(code(length)).packed();
+    let command = cmd("FUNCTION").arg("LOAD").arg(code(length)).to_resp_bytes();
     run(client, "FUNCTION FLUSH");
     run(client, "REPLACEDATA BEGIN");
     client.call(&[b"REPLACEDATA", b"ADD", &command]);
@@ -195,13 +195,13 @@ fn a_cluster_restores_the_largest_catalog_that_it_accepts() {
 #[ignore = "long; `.ci/run full` runs it"]
 fn a_stored_library_has_more_time_to_load_than_a_new_one() {
     let places = [TestDir::new(), TestDir::new()];
-    let (_first, mut client, _) = serve_with(&places[0], &[]);
+    let (_first, mut client, _) = start_server(&places[0], &[]);
     let mut codes = (16..40).map(|it| library(&format!("for i = 1, 2 ^ {it} do end")));
     let is_slow =
         |code: &String| client.query(&["FUNCTION", "LOAD", "REPLACE", code]).unwrap().has_error();
     let line = format!("{{\"cmd\":\"Function\",\"value\":{:?}}}\n", codes.find(is_slow).unwrap());
     places[1].write("all.jsonl", line);
     places[1].text(&["import", "all.jsonl"]);
-    let (_second, mut client, _) = serve_with(&places[1], &[]);
+    let (_second, mut client, _) = start_server(&places[1], &[]);
     assert_eq!(reply_to_string(&run(&mut client, "FCALL one 0")), ":1");
 }

@@ -254,7 +254,7 @@ fn a_connection_that_breaks_leaves_reads_undone_and_writes_unknown() {
 #[test]
 fn a_record_that_the_server_refuses_is_named_and_the_others_are_counted() {
     let remote = Remote::new();
-    remote.fake.limit_values(1000);
+    remote.fake.set_max_value_length(1000);
     let line = |n: usize| format!("{n:04}\t{}\n", "x".repeat(if n == 2500 { 2000 } else { 1 }));
     remote.place.write("a.tsv", (0..6000).map(line).collect::<String>());
     let output = remote.run(&["import", "a.tsv"]).code(14).stdout("");
@@ -289,7 +289,7 @@ fn tls_that_only_one_side_uses_is_reported() {
 /// Using a CA certificate as the server certificate is an easy mistake, because `openssl req -x509`
 /// creates one by default.
 #[test]
-fn the_certificate_of_an_authority_is_not_taken_for_that_of_a_server() {
+fn a_ca_certificate_is_rejected_as_a_server_certificate() {
     let mut params = rcgen::CertificateParams::new(vec!["127.0.0.1".to_owned()]).unwrap();
     params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     let key = rcgen::KeyPair::generate().unwrap();
@@ -473,8 +473,8 @@ fn all_types_are_copied_and_exported() {
     let text = |text: &str| text.as_bytes().to_vec();
     let list = rdb::encode(&Object::List(vec![text("a"), text("b")]));
     let members = Object::SortedSet(vec![(text("ann"), 1.0), (text("bob"), 0.1 + 0.2)]);
-    source.put_dumped(b"list", "list", list);
-    source.put_dumped(b"zset", "zset", rdb::encode(&members));
+    source.put_dump_payload(b"list", "list", list);
+    source.put_dump_payload(b"zset", "zset", rdb::encode(&members));
     source.put(b"string", b"v", None);
     let lines = [
         r#"{"cmd":"Set","key":"list","type":"list","value":["a","b"]}"#,
@@ -515,7 +515,7 @@ fn what_cannot_be_copied_is_counted() {
     source.put_non_string(b"\x01h1", "vectorset");
     source.put_non_string(b"y", "vectorset");
     // The payload starts with the RDB type byte for module values.
-    source.put_dumped(b"z", "TSDB-TYPE", b"\x07\x00\x00".to_vec());
+    source.put_dump_payload(b"z", "TSDB-TYPE", b"\x07\x00\x00".to_vec());
     let url = source.url();
     let refused = place.run(&["import", "--from", &url]).code(9);
     refused.stderr(contains("skipped key \"xxx").and(contains("--skip-unreadable")));
@@ -535,7 +535,7 @@ fn what_cannot_be_copied_is_counted() {
 fn a_copy_skips_and_names_what_the_target_refuses() {
     let remote = Remote::new();
     let source = source();
-    remote.fake.limit_values(1000);
+    remote.fake.set_max_value_length(1000);
     source.put(b"long", &[b'x'; 2000], None);
     let url = source.url();
     let output = remote.run(&["import", "--from", &url, "--batch", "100"]).code(9);

@@ -1,8 +1,8 @@
 //! Tests for `import` and `export`.
 
-use aryavarth::{Effect, Keyspace, KvStore, TypedKeyspace, WriteBatch};
+use aryavarth::{Keyspace, KvStore, TypedKeyspace, WriteBatch, WriteEffect};
 use aryavarth_topology::{ELEMENTS, Slot};
-use aryavarth_types::elements::{CollectionId, CollectionPart, position_suffix};
+use aryavarth_types::elements::{CollectionId, CollectionPart, encode_position_suffix};
 use aryavarth_types::types::ValueType;
 use predicates::prelude::PredicateBooleanExt as _;
 use predicates::str::contains;
@@ -281,14 +281,15 @@ fn a_large_collection_of_a_server_is_exported_with_its_elements() {
     let place = TestDir::new();
     let store = KvStore::open(place.store()).unwrap();
     let kind = Keyspace::ordered();
-    let elements = store.numbered_keyspace(ELEMENTS.number, ELEMENTS.name, kind).unwrap();
+    let elements = store.keyspace_with_number(ELEMENTS.number, ELEMENTS.name, kind).unwrap();
     let id = CollectionId::new(Slot::for_key(b"queue"), 1);
     let mut batch = WriteBatch::new();
     let tag = ValueType::List.root_tag();
-    batch.push(b"queue", Effect::Set { value: &id.encode_plain_root(), tag, expires_at: None });
+    batch
+        .push(b"queue", WriteEffect::Set { value: &id.encode_plain_root(), tag, expires_at: None });
     batch.in_keyspace(&elements);
     for (position, item) in [(3, "c"), (1, "a"), (2, "b")] {
-        batch.set(id.element_key(CollectionPart::Items, &position_suffix(position)), item);
+        batch.set(id.element_key(CollectionPart::Items, &encode_position_suffix(position)), item);
     }
     store.write(&batch).unwrap();
     store.close().unwrap();

@@ -1,11 +1,13 @@
 //! Tests that a single invalid key fails every kind of copy with an error that names it, and that
 //! the other keys can still be copied.
 
-use aryavarth::{Effect, KvStore, WriteBatch};
-use aryavarth_backup::{Archive, BackupSlotRange, Directory, OneOffBackup, ShardSnapshotInfo};
+use aryavarth::{KvStore, WriteBatch, WriteEffect};
+use aryavarth_backup::{
+    Archive, BackupSlotRange, LocalDirectoryStorage, OneOffBackup, ShardSnapshotInfo,
+};
 use aryavarth_resp::{Command, cmd};
 use aryavarth_testkit::{Connection, Reply};
-use aryavarth_topology::{Position, sealed};
+use aryavarth_topology::{ChangeStreamPosition, sealed};
 use aryavarth_types::listpack::{self, Item};
 use aryavarth_types::rdb;
 use aryavarth_types::types::{self, ValueType};
@@ -14,14 +16,14 @@ use predicates::prelude::PredicateBooleanExt as _;
 use predicates::str::contains;
 
 use crate::TestDir;
-use crate::ways_out::{reply_to_string, run, run_cli_at, serve_with};
+use crate::ways_out::{reply_to_string, run, run_cli_on_port, start_server};
 
 const SKIP: &str = "--skip-unreadable";
 
 /// Returns the stored form of a stream whose only entry, 5-0, has no fields.
 fn stream_without_fields() -> Vec<u8> {
     let numbers = |numbers: &[u64]| numbers.iter().flat_map(|it| it.to_le_bytes()).collect();
-    let mut block = listpack::empty();
+    let mut block = listpack::new_empty();
     listpack::append(&mut block, [1, 0, 0, 0, 2, 0, 0, 3].map(Item::Integer));
     [numbers(&[5, 0, 0, 0, 1]), listpack::EMPTY.to_vec(), numbers(&[5, 0]), block].concat()
 }
@@ -36,7 +38,7 @@ fn invalid_payload() -> Vec<u8> {
 pub fn write_unvalidated(place: &TestDir, key: &[u8], value_type: ValueType, value: &[u8]) {
     let store = KvStore::open(place.store()).unwrap();
     let mut batch = WriteBatch::new();
-    batch.push(key, Effect::Set { value, tag: value_type.tag(), expires_at: None });
+    batch.push(key, WriteEffect::Set { value, tag: value_type.tag(), expires_at: None });
     store.write(&batch).unwrap();
     store.close().unwrap();
 }
@@ -54,16 +56,17 @@ fn store_with_invalid_key() -> TestDir {
 /// is replaced by an invalid payload.
 fn write_backup(place: &TestDir, lines: &[&str]) {
     std::fs::create_dir(place.path("copy")).unwrap();
-    let backup = OneOffBackup::begin(&Archive::new(Directory(place.path("copy")))).unwrap();
+    let backup =
+        OneOffBackup::begin(&Archive::new(LocalDirectoryStorage(place.path("copy")))).unwrap();
     let mut pieces = backup.begin_shard(1, 1);
     for line in lines {
         let word = |word: &str| if word == "BAD" { invalid_payload() } else { word.into() };
         let command = line.split(' ').map(word).fold(Command::default(), Command::arg);
-        pieces.add(0, command.packed()).unwrap();
+        pieces.add(0, command.to_resp_bytes()).unwrap();
     }
     let settings = String::new();
     let copied = ShardSnapshotInfo {
-        position: Position::ZERO,
+        position: ChangeStreamPosition::ZERO,
         time: 1,
         slots: BackupSlotRange::ALL,
         settings,
@@ -86,12 +89,15 @@ fn keys(client: &mut Connection) -> String {
 #[test]
 fn an_invalid_value_is_refused_in_each_format() {
     let place = TestDir::new();
-    let (_server, mut client, _) = serve_with(&place, &[]);
+    let (_server, mut client, _) = start_server(&place, &[]);
     let stored =
         sealed::encode_restore_payload(b"k", &stream_without_fields(), ValueType::Stream.tag());
     for payload in [stored, invalid_payload()] {
-        let restore = cmd("RESTORE").arg("k").number_arg(0).arg(payload).packed();
-        assert!(client.exchange(&restore, 1) == [Reply::Error("ERR Bad data format".to_owned())]);
+        let restore = cmd("RESTORE").arg("k").number_arg(0).arg(payload).to_resp_bytes();
+        assert!(
+            client.send_and_receive(&restore, 1)
+                == [Reply::Error("ERR Bad data format".to_owned())]
+        );
     }
     let offline = TestDir::new();
     offline.write("h.jsonl", r#"{"cmd":"Set","key":"bad","type":"hash","value_base64":"AP8="}"#);
@@ -111,14 +117,14 @@ fn a_stored_invalid_key_fails_each_copy_until_it_is_deleted() {
             2
         );
     }
-    let (_server, mut client, port) = serve_with(&place, &[]);
+    let (_server, mut client, port) = start_server(&place, &[]);
     assert!(format!("{:?}", client.query(&["SAVE"])).contains("has no fields"));
     assert!(!place.path("store/dump.rdb").exists());
-    run_cli_at(port, &place, &["backup", "copy"]).code(14).stderr(contains("key \"bad\""));
-    run_cli_at(port, &place, &["export", "live.jsonl"]).code(9).stderr(names_key_and_option());
+    run_cli_on_port(port, &place, &["backup", "copy"]).code(14).stderr(contains("key \"bad\""));
+    run_cli_on_port(port, &place, &["export", "live.jsonl"]).code(9).stderr(names_key_and_option());
     assert_eq!(reply_to_string(&run(&mut client, "DEL bad")), ":1");
     assert_eq!(reply_to_string(&run(&mut client, "SAVE")), "+OK");
-    run_cli_at(port, &place, &["backup", "copy"]).success();
+    run_cli_on_port(port, &place, &["backup", "copy"]).success();
 }
 
 #[test]
@@ -133,20 +139,22 @@ fn a_restore_names_an_invalid_key_and_can_leave_it_out() {
     let warnings = || contains("key \"bad\"").and(contains("key \"half\""));
     let restored = place.run(&["restore", "copy", SKIP]).success().stderr(warnings());
     restored.stdout(contains("restored 2 keys").and(contains("skipped 2 unreadable keys")));
-    let (_server, mut client, port) = serve_with(&place, &[]);
+    let (_server, mut client, port) = start_server(&place, &[]);
     assert_eq!(keys(&mut client), "a z");
     run(&mut client, "RENAME a old");
-    run_cli_at(port, &place, &["restore", "copy", "--replace"])
+    run_cli_on_port(port, &place, &["restore", "copy", "--replace"])
         .code(9)
         .stderr(names_key_and_option());
     assert_eq!(keys(&mut client), "old z");
-    run_cli_at(port, &place, &["restore", "copy", "--replace", SKIP]).success().stderr(warnings());
+    run_cli_on_port(port, &place, &["restore", "copy", "--replace", SKIP])
+        .success()
+        .stderr(warnings());
     assert_eq!(keys(&mut client), "a z");
     let files = store_with_invalid_key();
     let store = files.store();
     let restore = ["restore", store.to_str().unwrap(), "--replace", SKIP];
-    run_cli_at(port, &place, &restore[..3]).code(9).stderr(names_key_and_option());
-    run_cli_at(port, &place, &restore).success().stderr(contains("key \"bad\""));
+    run_cli_on_port(port, &place, &restore[..3]).code(9).stderr(names_key_and_option());
+    run_cli_on_port(port, &place, &restore).success().stderr(contains("key \"bad\""));
 }
 
 /// The log of a continuous backup can rename, copy, move or rewrite a key after it was skipped.
@@ -172,7 +180,7 @@ fn a_restore_follows_a_skipped_key_through_later_commands() {
     write_backup(&place, &lines);
     let warning = contains("key \"renamed\" of database 1").and(contains("rewritten").not());
     place.run(&["restore", "copy", SKIP]).success().stderr(warning);
-    let (_server, mut client, _) = serve_with(&place, &[]);
+    let (_server, mut client, _) = start_server(&place, &[]);
     assert_eq!(keys(&mut client), "renamed");
     run(&mut client, "SELECT 1");
     assert_eq!(keys(&mut client), "bad rewritten twin");
@@ -209,7 +217,7 @@ fn an_import_names_an_invalid_key_and_can_leave_it_out() {
 #[test]
 fn large_values_with_extreme_contents_are_restored() {
     let place = TestDir::new();
-    let (_server, mut client, port) = serve_with(&place, &[]);
+    let (_server, mut client, port) = start_server(&place, &[]);
     let long = vec![b'v'; 600_000];
     run(&mut client, "XADD s 1-0 f v");
     run(&mut client, &format!("XSETID s 1-0 ENTRIESADDED {}", i64::MAX));
@@ -217,8 +225,8 @@ fn large_values_with_extreme_contents_are_restored() {
     run(&mut client, "SETBIT bits 30000000 1");
     let read = |client: &mut Connection| ["DUMP s", "STRLEN bits"].map(|it| run(client, it));
     let before = read(&mut client);
-    run_cli_at(port, &place, &["backup", "copy"]).success();
+    run_cli_on_port(port, &place, &["backup", "copy"]).success();
     run(&mut client, "CONFIG SET proto-max-bulk-len 1mb");
-    run_cli_at(port, &place, &["restore", "copy", "--replace"]).success();
+    run_cli_on_port(port, &place, &["restore", "copy", "--replace"]).success();
     assert!(read(&mut client) == before);
 }

@@ -68,10 +68,12 @@ impl Node {
 
     fn filled(sizes: &[Size]) -> Node {
         let sizes = sizes.to_vec();
-        Node::filled_by(TestDir::new(), move |client| sizes.iter().for_each(|it| fill(client, *it)))
+        Node::start_with_data(TestDir::new(), move |client| {
+            sizes.iter().for_each(|it| fill(client, *it))
+        })
     }
 
-    pub fn filled_by(place: TestDir, fill: impl Fn(&mut Connection) + 'static) -> Node {
+    pub fn start_with_data(place: TestDir, fill: impl Fn(&mut Connection) + 'static) -> Node {
         let mut node = Node { fill: Box::new(fill), ..Node::start(place) };
         node.refill();
         node
@@ -94,10 +96,10 @@ impl Node {
 }
 
 fn serve(place: &TestDir) -> (TestServer, Connection, u16) {
-    serve_with(place, &[])
+    start_server(place, &[])
 }
 
-pub fn serve_with(place: &TestDir, settings: &[&str]) -> (TestServer, Connection, u16) {
+pub fn start_server(place: &TestDir, settings: &[&str]) -> (TestServer, Connection, u16) {
     let port = free_port("127.0.0.1");
     let server = place.serve_on(port, &[&["--durability", "os"], settings].concat());
     let mut client = server.client();
@@ -106,7 +108,7 @@ pub fn serve_with(place: &TestDir, settings: &[&str]) -> (TestServer, Connection
 }
 
 /// Runs the CLI against the server on `port`, with `place` as the working directory.
-pub fn run_cli_at(port: u16, place: &TestDir, arguments: &[&str]) -> Assert {
+pub fn run_cli_on_port(port: u16, place: &TestDir, arguments: &[&str]) -> Assert {
     let mut command = crate::aryavarth();
     command.current_dir(place.path("")).args(["--addr", &format!("127.0.0.1:{port}")]);
     command.args(arguments).assert()
@@ -314,7 +316,7 @@ fn backup_directory(from: Node, to: &TestDir, options: &[&str]) {
 }
 
 fn backup_server(from: Node, to: &TestDir) {
-    run_cli_at(from.port, to, &["backup", "copy"]).success().stderr("");
+    run_cli_on_port(from.port, to, &["backup", "copy"]).success().stderr("");
     to.text(&["restore", "copy"]);
 }
 
@@ -322,7 +324,7 @@ fn restore_to_server(from: Node, to: &TestDir, options: &[&str]) {
     from.stop().text(&[&["backup", to.path("copy").to_str().unwrap()], options].concat());
     let (server, mut target, port) = serve(to);
     run(&mut target, "SET string1 old");
-    run_cli_at(port, to, &["restore", "copy", "--replace"]).success().stderr("");
+    run_cli_on_port(port, to, &["restore", "copy", "--replace"]).success().stderr("");
     assert_eq!(server.terminate(), Some(0));
 }
 
@@ -360,7 +362,7 @@ fn a_server_starts_beside_the_rdb_file_that_was_imported() {
 fn an_offline_write_marks_the_files_for_a_redis_as_outdated() {
     let place = TestDir::new();
     let serve_and_count = || {
-        let (server, mut client, _) = serve_with(&place, &["--appendonly", "yes"]);
+        let (server, mut client, _) = start_server(&place, &["--appendonly", "yes"]);
         let keys = run(&mut client, "DBSIZE").as_u64();
         assert_eq!(server.terminate(), Some(0));
         keys
@@ -389,7 +391,7 @@ fn an_offline_write_marks_the_files_for_a_redis_as_outdated() {
 #[test]
 fn a_possible_backup_is_kept_and_saved_again_after_an_offline_write() {
     let place = TestDir::new();
-    let (server, mut client, _) = serve_with(&place, &[]);
+    let (server, mut client, _) = start_server(&place, &[]);
     assert!(!run(&mut client, "SAVE").has_error());
     assert_eq!(server.terminate(), Some(0));
     let backup = fs::read(place.path("store/dump.rdb")).unwrap();
@@ -399,7 +401,7 @@ fn a_possible_backup_is_kept_and_saved_again_after_an_offline_write() {
 
     place.run(&["set", "a", "1"]).success();
     assert!(place.path("store/dump.rdb.outdated").exists());
-    assert_eq!(serve_with(&place, &[]).0.terminate(), Some(0));
+    assert_eq!(start_server(&place, &[]).0.terminate(), Some(0));
     assert_ne!(fs::read(place.path("store/dump.rdb")).unwrap(), backup);
     assert_eq!(fs::read(place.path("store/dump.rdb.outdated.1")).unwrap(), backup);
 }
@@ -443,7 +445,7 @@ fn the_commands_of_a_backup_rebuild_values_of_several_pieces() {
     to.text(&["verify"]);
     check(&mut serve(&to).1);
     let (_server, mut running, port) = serve(&place);
-    run_cli_at(port, &to, &["restore", "copy"]).success();
+    run_cli_on_port(port, &to, &["restore", "copy"]).success();
     check(&mut running);
 }
 
@@ -494,7 +496,7 @@ fn no_transfer_from_a_server_skips_a_corrupt_record() {
         }
     }
     for way in [&["export", "a.jsonl"], &["export", "a.rdb"]] {
-        run_cli_at(from.port, &TestDir::new(), way).failure().stderr(contains("corrupt"));
+        run_cli_on_port(from.port, &TestDir::new(), way).failure().stderr(contains("corrupt"));
     }
     let to = TestDir::new();
     let mut import = crate::aryavarth();
@@ -504,7 +506,7 @@ fn no_transfer_from_a_server_skips_a_corrupt_record() {
 #[test]
 fn a_record_above_a_limit_of_the_server_fails_alone_and_later_values_win() {
     let place = TestDir::new();
-    let (_server, _, port) = serve_with(&place, &["--max-key-length", "16"]);
+    let (_server, _, port) = start_server(&place, &["--max-key-length", "16"]);
     let line = |number: usize| match number {
         5 => "a-key-that-is-too-long\tx\n".to_owned(),
         _ if number.is_multiple_of(100) => format!("often\t{number}\n"),
@@ -512,7 +514,7 @@ fn a_record_above_a_limit_of_the_server_fails_alone_and_later_values_win() {
     };
     let file = place.path("a.tsv");
     fs::write(&file, (0..2500).map(line).collect::<String>()).unwrap();
-    let output = run_cli_at(port, &place, &["import", file.to_str().unwrap()]).code(14);
+    let output = run_cli_on_port(port, &place, &["import", file.to_str().unwrap()]).code(14);
     output.stderr(contains("after 5 records (and 2,494 later ones): key \"a-key-that"));
-    run_cli_at(port, &place, &["get", "often"]).stdout(contains("2400"));
+    run_cli_on_port(port, &place, &["get", "often"]).stdout(contains("2400"));
 }

@@ -23,7 +23,9 @@ use aryavarth::disk::OsDisk;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
-pub use self::outdated::{OUTDATED, mark_files_outdated, mark_manifest, outdated_path_of};
+pub use self::outdated::{
+    OUTDATED_MANIFEST_LINE, mark_files_outdated, mark_manifest_outdated, outdated_file_path,
+};
 use self::stamp::{FileStamp, Inode};
 use crate::rdb_header::RdbOriginHeader;
 
@@ -40,7 +42,7 @@ const SAMPLE: u64 = 4096;
 /// The relationship between a store and a Redis-format file in its directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
-pub enum FileRelation {
+pub enum FileProvenance {
     /// The store wrote the file as a snapshot of an earlier state, so it may be overwritten.
     Written,
     /// The file is an earlier snapshot of the store that was written by a client such as
@@ -66,7 +68,7 @@ struct Entry {
     /// The file's path relative to the store's directory.
     name: PathBuf,
     fingerprint: String,
-    relation: FileRelation,
+    relation: FileProvenance,
     stamp: Option<FileStamp>,
     /// Whether the rename that gives the file this name may not have happened yet.
     #[serde(default)]
@@ -144,7 +146,8 @@ impl KnownFiles {
     /// Reads the known-files list of the store in `directory`. A missing or corrupt list is treated
     /// as empty.
     pub fn read(directory: &Path) -> io::Result<KnownFiles> {
-        let folder = KvStore::folder(&OsDisk::new(), directory).map_err(io::Error::other)?;
+        let folder =
+            KvStore::find_store_folder(&OsDisk::new(), directory).map_err(io::Error::other)?;
         KnownFiles::read_from_folder(directory, folder.ok_or(ErrorKind::NotFound)?)
     }
 
@@ -175,7 +178,7 @@ impl KnownFiles {
     }
 
     /// Returns whether the store has been neither copied nor restored since the list was written.
-    pub fn is_at_recorded_location(&self) -> bool {
+    pub fn is_in_original_location(&self) -> bool {
         self.is_in_place
     }
 
@@ -186,13 +189,13 @@ impl KnownFiles {
     }
 
     /// Returns how `file` relates to the store, or `None` if the file is unknown or unreadable.
-    pub fn relation(&self, file: &Path) -> Option<FileRelation> {
+    pub fn provenance(&self, file: &Path) -> Option<FileProvenance> {
         self.entry(file).map(|entry| entry.relation)
     }
 
     /// Returns whether `file` is a snapshot that the store wrote or sent to a client.
     pub fn is_own_snapshot(&self, file: &Path) -> bool {
-        matches!(self.relation(file), Some(FileRelation::Written | FileRelation::Sent))
+        matches!(self.provenance(file), Some(FileProvenance::Written | FileProvenance::Sent))
     }
 
     /// Returns whether a save may overwrite `file` without preserving a copy.
@@ -209,19 +212,19 @@ impl KnownFiles {
     /// Returns whether the list records a file at this path that the store wrote or loaded.
     pub fn has_entry_for_path(&self, file: &Path) -> bool {
         let mut entries =
-            self.list.entries.iter().filter(|it| it.relation != FileRelation::Ignored);
+            self.list.entries.iter().filter(|it| it.relation != FileProvenance::Ignored);
         entries.any(|it| !it.is_pending && self.directory.join(&it.name) == file)
     }
 
     /// Returns whether the store has written a file with this [`fingerprint`].
-    pub fn has_written(&self, fingerprint: &str) -> bool {
+    pub fn has_written_fingerprint(&self, fingerprint: &str) -> bool {
         let mut entries = self.list.entries.iter();
-        entries.any(|it| it.relation == FileRelation::Written && it.fingerprint == fingerprint)
+        entries.any(|it| it.relation == FileProvenance::Written && it.fingerprint == fingerprint)
     }
 
     /// Adds `file` to the list unless it is already known.
-    pub fn record_file(&mut self, file: &Path, relation: FileRelation) -> io::Result<()> {
-        match self.relation(file) {
+    pub fn record_file(&mut self, file: &Path, relation: FileProvenance) -> io::Result<()> {
+        match self.provenance(file) {
             Some(_) => Ok(()),
             None => self.add(file, file, relation),
         }
@@ -232,17 +235,17 @@ impl KnownFiles {
     /// The update is crash-safe. If the old `target` was on the list, the list recognizes whichever
     /// of the two files has that name after a crash.
     pub fn rename(&mut self, written: &Path, target: &Path) -> io::Result<()> {
-        self.add(target, written, FileRelation::Written)?;
+        self.add(target, written, FileProvenance::Written)?;
         self.write()?;
         fs::rename(written, target)?;
         File::open(target.parent().unwrap_or(&self.directory))?.sync_all()?;
-        self.add(target, target, FileRelation::Written)?;
-        self.forget_missing();
+        self.add(target, target, FileProvenance::Written)?;
+        self.remove_missing_files();
         self.write()
     }
 
     /// Adds a list entry named `file` for the file that is currently at the path `present`.
-    fn add(&mut self, file: &Path, present: &Path, relation: FileRelation) -> io::Result<()> {
+    fn add(&mut self, file: &Path, present: &Path, relation: FileProvenance) -> io::Result<()> {
         let name = file.strip_prefix(&self.directory).map_err(io::Error::other)?.to_owned();
         let fingerprint = fingerprint(present)?;
         let is_pending = file != present;
@@ -258,7 +261,7 @@ impl KnownFiles {
     ///
     /// Matching content is not enough, because a restored backup may be identical. A copy, or a
     /// file whose name is already on the list, is therefore not treated as renamed.
-    pub fn follow_rename(&mut self, file: &Path) -> bool {
+    pub fn detect_rename(&mut self, file: &Path) -> bool {
         if self.has_entry_for_path(file) {
             return false;
         }
@@ -280,14 +283,14 @@ impl KnownFiles {
 
     /// Records that an RDB file is being sent to a client, which may write it up to the time
     /// `until`, in Unix seconds.
-    pub fn record_transfer(&mut self, header: RdbOriginHeader, until: u64) {
+    pub fn record_rdb_transfer(&mut self, header: RdbOriginHeader, until: u64) {
         self.list.transfer =
             Some(Transfer { mark: header.aux_field().1, until, is_expired: false });
     }
 
     /// Adds `file` to the list if it was written by the client that received the most recent RDB
     /// transfer.
-    pub fn record_if_sent(&mut self, file: &Path) -> io::Result<()> {
+    pub fn record_if_downloaded(&mut self, file: &Path) -> io::Result<()> {
         let is_late = self.list.transfer.as_ref().is_some_and(|transfer| transfer.is_expired);
         self.add_if_sent(file, is_late)
     }
@@ -298,7 +301,7 @@ impl KnownFiles {
     /// Expired transfers are ignored. `mv` and `cp -p` preserve modification times, so a download
     /// that is restored as a backup much later would otherwise be mistaken for the original
     /// download.
-    pub fn record_if_recently_sent(&mut self, file: &Path) -> io::Result<()> {
+    pub fn record_recent_download(&mut self, file: &Path) -> io::Result<()> {
         self.list.transfer.take_if(|transfer| transfer.is_expired);
         self.add_if_sent(file, true)
     }
@@ -308,9 +311,9 @@ impl KnownFiles {
         let is_in_time = fs::metadata(file).is_ok_and(|it| it.mtime().cast_unsigned() <= *until);
         if is_in_time
             && RdbOriginHeader::from_file(file).aux_field().1 == *mark
-            && self.relation(file).is_none()
+            && self.provenance(file).is_none()
         {
-            self.add(file, file, FileRelation::Sent)?;
+            self.add(file, file, FileProvenance::Sent)?;
             if let Some(added) = self.list.entries.last_mut() {
                 added.may_be_backup = may_be_backup;
             }
@@ -318,13 +321,13 @@ impl KnownFiles {
         Ok(())
     }
 
-    pub fn forget_transfer(&mut self) {
+    pub fn clear_rdb_transfer(&mut self) {
         self.list.transfer = None;
     }
 
     /// Marks the last RDB transfer as expired if its deadline is earlier than the Unix time
     /// `second`.
-    pub fn expire_transfer_before(&mut self, second: u64) {
+    pub fn expire_rdb_transfer(&mut self, second: u64) {
         if let Some(transfer) = &mut self.list.transfer {
             transfer.is_expired |= transfer.until < second;
         }
@@ -338,18 +341,18 @@ impl KnownFiles {
         self.list.origin = origin;
     }
 
-    pub fn names(&self) -> &[FileNames] {
+    pub fn file_names(&self) -> &[FileNames] {
         &self.list.names
     }
 
     /// Records the file names configured at startup, replacing those of the previous server.
-    pub fn set_startup_names(&mut self, names: FileNames) {
+    pub fn set_startup_file_names(&mut self, names: FileNames) {
         self.list.names = vec![names];
     }
 
     /// Records file names that were configured at runtime. The names from startup are kept as well,
     /// because the next startup may use either set.
-    pub fn set_runtime_names(&mut self, names: FileNames) {
+    pub fn set_runtime_file_names(&mut self, names: FileNames) {
         self.list.names.truncate(1);
         if !self.list.names.contains(&names) {
             self.list.names.push(names);
@@ -358,7 +361,7 @@ impl KnownFiles {
 
     /// Drops the entries of files that were deleted or replaced. If such a file reappears, an
     /// operator must have restored it.
-    pub fn forget_missing(&mut self) {
+    pub fn remove_missing_files(&mut self) {
         self.list.entries.retain(|entry| match fingerprint(&self.directory.join(&entry.name)) {
             Ok(found) => found == entry.fingerprint,
             Err(error) => error.kind() != ErrorKind::NotFound,
@@ -371,7 +374,7 @@ impl KnownFiles {
 
     /// Accepts the current on-disk state of the known files as the new baseline.
     pub fn refresh(&mut self) {
-        self.forget_missing();
+        self.remove_missing_files();
         for entry in &mut self.list.entries {
             entry.stamp = FileStamp::from_path(&self.directory.join(&entry.name));
             entry.is_pending = false;
@@ -380,10 +383,10 @@ impl KnownFiles {
 
     /// Writes the list durably to disk. If nothing has changed, this requires no free disk space.
     pub fn write(&mut self) -> io::Result<()> {
-        if self.list == self.on_disk && (self.is_at_recorded_location() || self.is_empty()) {
+        if self.list == self.on_disk && (self.is_in_original_location() || self.is_empty()) {
             return Ok(());
         }
-        if !self.is_at_recorded_location() {
+        if !self.is_in_original_location() {
             create(&self.folder.join(ANCHOR))?.sync_all()?;
         }
         let unfinished = format!("{LIST_FILE_NAME}.new");
@@ -416,7 +419,7 @@ fn create(path: &Path) -> io::Result<File> {
 }
 
 /// Replaces the content of a small file atomically and durably.
-pub fn replace(path: &Path, text: &str) -> io::Result<()> {
+pub fn write_atomically(path: &Path, text: &str) -> io::Result<()> {
     let unfinished = path.with_extension("unfinished");
     let mut file = create(&unfinished)?;
     file.write_all(text.as_bytes())?;
@@ -431,7 +434,7 @@ fn sync_parent(path: &Path) -> io::Result<()> {
 
 /// Removes the marker which says that the RDB or append-only files in `directory` contain all data.
 /// Call this before writing to the store, because the write makes those files stale.
-pub fn remove_handover_marker(directory: &Path) -> io::Result<()> {
+pub fn remove_export_complete_marker(directory: &Path) -> io::Result<()> {
     let note = directory.join(HANDOVER_MARKER);
     if !note.exists() {
         return Ok(());

@@ -7,15 +7,16 @@ use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use super::{
-    FileRelation, HANDOVER_MARKER, KnownFiles, remove_handover_marker, replace, sync_parent,
+    FileProvenance, HANDOVER_MARKER, KnownFiles, remove_export_complete_marker, sync_parent,
+    write_atomically,
 };
 
 /// The line that marks append-only files as outdated. Redis prints it and refuses to start.
-pub const OUTDATED: &str = "OUTDATED: Aryavarth has newer data in this directory. To update these files, start \
+pub const OUTDATED_MANIFEST_LINE: &str = "OUTDATED: Aryavarth has newer data in this directory. To update these files, start \
                         aryavarth-server here and stop it with SIGTERM. To lose the newer data, remove this line.\n";
 
 /// Returns the path to which an RDB file is renamed when it becomes outdated.
-pub fn outdated_path_of(file: &Path) -> PathBuf {
+pub fn outdated_file_path(file: &Path) -> PathBuf {
     let mut path = file.as_os_str().to_owned();
     path.push(".outdated");
     path.into()
@@ -23,18 +24,19 @@ pub fn outdated_path_of(file: &Path) -> PathBuf {
 
 /// Marks an append-only manifest as outdated so that Redis refuses to load it, creating the
 /// manifest if necessary. Returns whether it was changed.
-pub fn mark_manifest(manifest: &Path) -> io::Result<bool> {
+pub fn mark_manifest_outdated(manifest: &Path) -> io::Result<bool> {
     let lines = match fs::read_to_string(manifest) {
         Err(error) if error.kind() == ErrorKind::NotFound => String::new(),
         read => read?,
     };
-    if lines.starts_with(OUTDATED) {
+    if lines.starts_with(OUTDATED_MANIFEST_LINE) {
         return Ok(false);
     }
-    let marked = format!("{OUTDATED}{lines}");
+    let marked = format!("{OUTDATED_MANIFEST_LINE}{lines}");
     // Fall back to overwriting in place. A full volume has no room for a new manifest, but the old
     // one's block has spare space.
-    replace(manifest, &marked).or_else(|error| overwrite(manifest, &marked).or(Err(error)))?;
+    write_atomically(manifest, &marked)
+        .or_else(|error| overwrite(manifest, &marked).or(Err(error)))?;
     Ok(true)
 }
 
@@ -54,26 +56,26 @@ fn overwrite(path: &Path, text: &str) -> io::Result<()> {
 pub fn mark_files_outdated(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut known = KnownFiles::read(directory)?;
     let handover = fs::read_to_string(directory.join(HANDOVER_MARKER)).unwrap_or_default();
-    remove_handover_marker(directory)?;
+    remove_export_complete_marker(directory)?;
     let mut marked = Vec::new();
     for entry in &known.list.entries {
         let file = directory.join(&entry.name);
         let has_all_data = handover.lines().last() == Some(entry.fingerprint.as_str());
         let is_put_back =
             known.entry(&file) != Some(entry) || known.is_rewritten(&file) && !has_all_data;
-        if is_put_back || entry.relation == FileRelation::Ignored {
+        if is_put_back || entry.relation == FileProvenance::Ignored {
             continue;
         }
-        if known.names().iter().any(|names| entry.name == Path::new(&names.rdb)) {
+        if known.file_names().iter().any(|names| entry.name == Path::new(&names.rdb)) {
             marked.push(set_aside(&file, entry.may_be_backup)?);
         } else if let Some(manifest) = manifest_of(&file)
-            && mark_manifest(&manifest)?
+            && mark_manifest_outdated(&manifest)?
         {
             marked.push(manifest);
         }
     }
     if !marked.is_empty() {
-        known.forget_missing();
+        known.remove_missing_files();
         match known.write() {
             // Tolerate a full volume, so that keys can still be deleted to free space. The next
             // startup recognizes the renamed file anyway.
@@ -91,7 +93,7 @@ pub fn mark_files_outdated(directory: &Path) -> io::Result<Vec<PathBuf>> {
 /// The next save deletes the outdated file, so if `must_be_kept` is set, it is also preserved under
 /// a numbered name. Any earlier outdated file is moved to a numbered name.
 fn set_aside(file: &Path, must_be_kept: bool) -> io::Result<PathBuf> {
-    let target = outdated_path_of(file);
+    let target = outdated_file_path(file);
     let unused_path = || {
         let mut paths =
             (1..u64::MAX).map(|number| target.with_extension(format!("outdated.{number}")));

@@ -24,7 +24,7 @@ impl LogView {
         self.base.map(|base| base.index.0)
     }
 
-    pub(super) fn last(&self) -> Option<EntryId> {
+    pub(super) fn last_entry_id(&self) -> Option<EntryId> {
         self.entries.last_key_value().map(|(_, seen)| seen.id).or(self.base)
     }
 
@@ -33,24 +33,24 @@ impl LogView {
         self.entries.get(&index).map(|seen| seen.id.term).or(of_base)
     }
 
-    pub(super) fn contains_chosen(&self, index: u64, chosen: ChosenEntry) -> bool {
+    pub(super) fn contains_committed(&self, index: u64, chosen: CommittedEntry) -> bool {
         let kept = self.entries.get(&index).is_some_and(|seen| chosen.matches_entry(seen));
         kept || self.base_index() >= Some(index)
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct ChosenEntry {
+pub(super) struct CommittedEntry {
     pub(super) term: Term,
     pub(super) contents: u64,
     /// An upper bound on the term whose leader committed the entry.
     pub(super) committed_in: Option<Term>,
 }
 
-impl ChosenEntry {
-    pub(super) fn from_entry(seen: &EntrySummary, by: &Replica) -> ChosenEntry {
+impl CommittedEntry {
+    pub(super) fn from_entry(seen: &EntrySummary, by: &Replica) -> CommittedEntry {
         let committed_in = by.live.vote.map(|vote| vote.term);
-        ChosenEntry { term: seen.id.term, contents: seen.contents, committed_in }
+        CommittedEntry { term: seen.id.term, contents: seen.contents, committed_in }
     }
 
     pub(super) fn matches_entry(self, seen: &EntrySummary) -> bool {
@@ -105,7 +105,7 @@ impl Replica {
 
     /// Returns the voter configurations that may apply to the entry at `index`: the one in effect
     /// there, and all later ones.
-    pub(super) fn governing_configs(&self, index: u64) -> Vec<&Voters> {
+    pub(super) fn applicable_voter_configs(&self, index: u64) -> Vec<&Voters> {
         let of = |seen: &'_ EntrySummary| seen.voters.is_some();
         let before = self.live.entries.range(..=index).rev().find(|(_, seen)| of(seen));
         let before =
@@ -118,9 +118,9 @@ impl Replica {
     /// Returns the voter configurations whose quorum may commit the entry at `index`. A new
     /// configuration takes effect only once it is committed, and the entries after it may be
     /// committed together with it.
-    pub(super) fn committing_configs(&self, index: u64) -> Vec<&Voters> {
+    pub(super) fn commit_quorum_configs(&self, index: u64) -> Vec<&Voters> {
         let former = self.former_voters.iter().filter(|(_, last)| index <= *last);
-        let current = self.governing_configs(index.saturating_sub(1)).into_iter().take(1);
+        let current = self.applicable_voter_configs(index.saturating_sub(1)).into_iter().take(1);
         current.chain(former.map(|(voters, _)| voters)).collect()
     }
 
@@ -128,8 +128,8 @@ impl Replica {
     pub(super) fn record_commit(&mut self, index: u64) {
         self.acted = index + 1;
         if self.live.entries.get(&index).is_some_and(|seen| seen.voters.is_some()) {
-            let former = self.committing_configs(index).first().copied().cloned();
-            self.former_voters = former.zip(self.live.last().map(|last| last.index.0));
+            let former = self.commit_quorum_configs(index).first().copied().cloned();
+            self.former_voters = former.zip(self.live.last_entry_id().map(|last| last.index.0));
         }
     }
 

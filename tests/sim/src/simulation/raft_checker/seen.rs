@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use aryavarth::Effect;
+use aryavarth::WriteEffect;
 use aryavarth_node::reserved::is_reserved;
 use aryavarth_replication::entry_log::{LoggedEntry, LoggedPayload, NewEntry, Payload};
 use aryavarth_replication::simulation::read_voters;
 use aryavarth_replication::{EntryId, NodeId, ShardId, split};
 use aryavarth_topology::Slot;
 
-use crate::simulation::trace::Fnv;
+use crate::simulation::trace::FnvHasher;
 
 pub(super) type Voters = Vec<BTreeSet<NodeId>>;
 
@@ -29,7 +29,7 @@ impl EntrySummary {
     /// Summarizes an entry that is being appended.
     pub fn new(entry: &NewEntry<'_>) -> EntrySummary {
         let (contents, voters) = match entry.payload {
-            Payload::NoOp => (Fnv::default(), None),
+            Payload::NoOp => (FnvHasher::default(), None),
             Payload::Effects(batch) => (effects(batch), None),
             Payload::Config(bytes) => (hash_config(bytes), read_voters(bytes)),
         };
@@ -40,7 +40,7 @@ impl EntrySummary {
         EntrySummary { id: entry.id, contents: contents.value(), voters, last_slot, splits_off }
     }
 
-    pub(super) fn from_logged(entry: &LoggedEntry) -> EntrySummary {
+    pub(super) fn from_log_entry(entry: &LoggedEntry) -> EntrySummary {
         let payload = match &entry.payload {
             LoggedPayload::NoOp => Payload::NoOp,
             LoggedPayload::Effects(batch) => Payload::Effects(batch),
@@ -62,30 +62,31 @@ fn last_slot(batch: &aryavarth::WriteBatch) -> Option<u16> {
 /// Returns the shard that `batch` splits off, recognized by the key that records the new shard's
 /// initial members.
 fn splits_off(batch: &aryavarth::WriteBatch) -> Option<ShardId> {
-    let is_birth = |key: &&[u8]| split::shard_of(key).is_some_and(|of| *key == split::born_key(of));
+    let is_birth =
+        |key: &&[u8]| split::shard_of(key).is_some_and(|of| *key == split::initial_config_key(of));
     let into = keys(batch).find(is_birth).and_then(split::shard_of)?;
     // A repair also writes the key that lists a shard's initial members, but does so in that
     // shard's own log. Only a write from another shard's log indicates a split.
     keys(batch).filter_map(split::shard_of).any(|shard| shard != into).then_some(into)
 }
 
-fn effects(batch: &aryavarth::WriteBatch) -> Fnv {
-    let mut hash = Fnv::default();
+fn effects(batch: &aryavarth::WriteBatch) -> FnvHasher {
+    let mut hash = FnvHasher::default();
     for operation in batch.operations() {
         hash.add(operation.key);
         match operation.effect {
-            Effect::Set { value, .. } => {
+            WriteEffect::Set { value, .. } => {
                 hash.add(b"=");
                 hash.add(value);
             }
-            Effect::Remove => hash.add(b"-"),
+            WriteEffect::Remove => hash.add(b"-"),
         }
     }
     hash
 }
 
-pub(super) fn hash_config(bytes: &[u8]) -> Fnv {
-    let mut hash = Fnv::default();
+pub(super) fn hash_config(bytes: &[u8]) -> FnvHasher {
+    let mut hash = FnvHasher::default();
     hash.add(bytes);
     hash
 }

@@ -7,7 +7,7 @@ use aryavarth_replication::simulation::{DecodedVote, read_vote};
 use aryavarth_replication::{EntryId, EntryIndex, NodeId, ShardId, Term};
 use aryavarth_topology::ShardCount;
 
-use super::replica::{ChosenEntry, LogView, Replica};
+use super::replica::{CommittedEntry, LogView, Replica};
 use super::seen::{EntrySummary, Voters};
 use super::{Durability, RecoveredLog, Reporter};
 
@@ -16,7 +16,7 @@ pub(super) struct ShardModel {
     known: BTreeMap<(u64, Term), (u64, Option<Term>)>,
     /// The terms in which any replica has appended an entry.
     terms: BTreeSet<Term>,
-    pub(super) chosen: Vec<ChosenEntry>,
+    pub(super) chosen: Vec<CommittedEntry>,
     pub(super) leaders: BTreeMap<Term, NodeId>,
     pub(super) replicas: BTreeMap<NodeId, Replica>,
 }
@@ -63,7 +63,7 @@ impl ShardModel {
         let replica = self.replicas.entry(node).or_default();
         let index = seen.id.index.0;
         replica.splits.split_off(&index);
-        let end = |shard: &ShardId| most.slots_of_range(*shard).map(|slots| *slots.start());
+        let end = |shard: &ShardId| most.slots_in_range(*shard).map(|slots| *slots.start());
         let first = replica.splits.values().filter_map(end).min();
         if let (Some(slot), Some(first)) = (seen.last_slot, first)
             && slot >= first
@@ -80,7 +80,7 @@ impl ShardModel {
         let Some(replica) = self.replicas.get(&node) else { return };
         for (index, chosen) in self.chosen.iter().enumerate() {
             if chosen.committed_in < Some(term)
-                && !replica.live.contains_chosen(index as u64, *chosen)
+                && !replica.live.contains_committed(index as u64, *chosen)
             {
                 let id = EntryId { term: chosen.term, index: EntryIndex(index as u64) };
                 return reporter
@@ -142,7 +142,7 @@ impl ShardModel {
                 }
                 None if self.chosen.len() as u64 == index => {
                     self.check_durable_on_quorum(replica, seen, reporter);
-                    let chosen = ChosenEntry::from_entry(seen, replica);
+                    let chosen = CommittedEntry::from_entry(seen, replica);
                     self.chosen.push(chosen);
                 }
                 None => reporter
@@ -160,8 +160,8 @@ impl ShardModel {
         reporter: &Reporter<'_>,
     ) {
         let index = seen.id.index.0;
-        let holders = self.holders(index, ChosenEntry::from_entry(seen, replica));
-        if !is_quorum(&replica.committing_configs(index), &holders) {
+        let holders = self.holders(index, CommittedEntry::from_entry(seen, replica));
+        if !is_quorum(&replica.commit_quorum_configs(index), &holders) {
             reporter.violation(format_args!(
                 "{} is marked as committed, but only {holders:?} have synced it to disk",
                 seen.id
@@ -170,15 +170,16 @@ impl ShardModel {
     }
 
     /// Returns the nodes that have synced the given entry to disk.
-    fn holders(&self, index: u64, chosen: ChosenEntry) -> BTreeSet<NodeId> {
+    fn holders(&self, index: u64, chosen: CommittedEntry) -> BTreeSet<NodeId> {
         let has =
-            |(_, replica): &(&NodeId, &Replica)| replica.durable.contains_chosen(index, chosen);
+            |(_, replica): &(&NodeId, &Replica)| replica.durable.contains_committed(index, chosen);
         self.replicas.iter().filter(has).map(|(node, _)| *node).collect()
     }
 
     pub(super) fn truncate(&mut self, node: NodeId, from: u64, reporter: &Reporter<'_>) {
         let replica = self.replicas.entry(node).or_default();
-        let voters: Vec<Voters> = replica.governing_configs(from).into_iter().cloned().collect();
+        let voters: Vec<Voters> =
+            replica.applicable_voter_configs(from).into_iter().cloned().collect();
         let acted = replica.acted;
         let dropped = replica.live.entries.split_off(&from);
         replica.mark_changed(from);
@@ -199,14 +200,14 @@ impl ShardModel {
         }
     }
 
-    pub(super) fn rebase(&mut self, node: NodeId, base: EntryId, reporter: &Reporter<'_>) {
+    pub(super) fn set_log_base(&mut self, node: NodeId, base: EntryId, reporter: &Reporter<'_>) {
         match self.chosen.get(index_to_usize(base.index.0)) {
             Some(chosen) if chosen.term == base.term => {}
             _ => reporter.violation(format_args!("{base} is purged and was not committed")),
         }
         let replica = self.replicas.entry(node).or_default();
         let governing =
-            replica.governing_configs(base.index.0).first().map(|voters| (*voters).clone());
+            replica.applicable_voter_configs(base.index.0).first().map(|voters| (*voters).clone());
         replica.base_voters = governing.or(replica.base_voters.take());
         replica.live.base = Some(base);
         replica.live.entries = replica.live.entries.split_off(&(base.index.0 + 1));
@@ -214,8 +215,10 @@ impl ShardModel {
     }
 
     pub(super) fn recover(&mut self, node: NodeId, found: &RecoveredLog, reporter: &Reporter<'_>) {
-        let entries =
-            found.entries.iter().map(|entry| (entry.id.index.0, EntrySummary::from_logged(entry)));
+        let entries = found
+            .entries
+            .iter()
+            .map(|entry| (entry.id.index.0, EntrySummary::from_log_entry(entry)));
         let vote = found.vote.as_deref().and_then(read_vote);
         let live = LogView { base: found.base, entries: entries.collect(), vote };
         let committed = found.committed.max(found.applied);

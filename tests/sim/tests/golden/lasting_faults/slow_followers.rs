@@ -77,7 +77,7 @@ fn a_graceful_stop_waits_for_a_follower_behind_a_narrow_link() {
             scene.cluster.wait(pause * SECOND);
             scene.assert_status(&scene.machines, ClusterCondition::AtRisk);
             assert!(scene.readiness_problem(slow).is_some());
-            let knows_it = |server: &SimServer| server.group(SHARD).unwrap().is_behind();
+            let knows_it = |server: &SimServer| server.raft_group(SHARD).unwrap().is_behind();
             assert_eq!(scene.cluster.inspect(slow, knows_it), Some(true));
         }
         scene.cluster.stop_gracefully([leader, fast][victim], |it| it.wait(SECOND / 100));

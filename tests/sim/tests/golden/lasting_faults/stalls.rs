@@ -2,15 +2,15 @@
 //! heartbeats.
 
 use aryavarth_replication::Activity;
-use aryavarth_topology::status::Problem;
+use aryavarth_topology::status::HealthProblem;
 
 use super::*;
 
 const ACTIVITIES: [Activity; 3] = [Activity::Disk, Activity::SyncThread, Activity::Worker];
 
 impl Scene {
-    fn problems(&self, at: MachineId) -> Vec<Problem> {
-        self.cluster.inspect(at, SimServer::summary).flatten().unwrap().problems
+    fn problems(&self, at: MachineId) -> Vec<HealthProblem> {
+        self.cluster.inspect(at, SimServer::health_summary).flatten().unwrap().problems
     }
 
     /// Asserts that `victim` is not ready, and that the status names the cause and nothing
@@ -18,13 +18,13 @@ impl Scene {
     #[track_caller]
     fn assert_stall_is_reported(&self, victim: MachineId, activity: Activity) {
         let problem = self.readiness_problem(victim).unwrap();
-        assert!(problem.contains(activity.symptom()), "{problem}");
+        assert!(problem.contains(activity.stall_description()), "{problem}");
         self.assert_status(&self.others(victim), ClusterCondition::AtRisk);
         for machine in self.others(victim) {
             let problems = self.problems(machine);
             assert!(problems[0].what.starts_with(&format!("node {victim} ")), "{problems:?}");
-            assert!(problems[0].what.ends_with(activity.symptom()), "{problems:?}");
-            assert_eq!(problems[0].action.as_deref(), Some(activity.advice()));
+            assert!(problems[0].what.ends_with(activity.stall_description()), "{problems:?}");
+            assert_eq!(problems[0].action.as_deref(), Some(activity.operator_advice()));
             assert!(!format!("{problems:?}").contains("network"), "{problems:?}");
         }
     }
@@ -36,7 +36,9 @@ impl Scene {
     }
 
     fn term(&self, at: MachineId) -> u64 {
-        let term = |server: &SimServer| server.group(SHARD).unwrap().leadership().borrow().term.0;
+        let term = |server: &SimServer| {
+            server.raft_group(SHARD).unwrap().watch_leadership().borrow().term.0
+        };
         self.cluster.inspect(at, term).unwrap()
     }
 }
@@ -74,7 +76,7 @@ fn a_stalled_follower_gets_leadership_neither_by_a_pin_nor_by_an_election() {
         let term = scene.term(victim);
         let transfer = AdminRequest::Transfer { shard: Some(SHARD.0), to: victim.0 };
         // It does not matter for this test whether the transfer is rejected or deferred.
-        let _ = scene.cluster.request(scene.leader(META_GROUP), transfer);
+        let _ = scene.cluster.send_admin_request(scene.leader(META_GROUP), transfer);
         scene.cluster.wait(5 * SECOND);
         assert_eq!(scene.term(victim), term);
         for _ in 0..4 {
@@ -115,7 +117,7 @@ fn the_leader_stays_if_all_disks_hang_and_the_status_is_down() {
     scene.cluster.wait(20 * SECOND);
     assert_eq!((scene.leader(SHARD), scene.term(leader)), (leader, term));
     assert_eq!(scene.reply(&scene.send(leader, "EXISTS key")), "(integer) 0\n");
-    let summary = scene.cluster.inspect(leader, SimServer::summary).flatten().unwrap();
+    let summary = scene.cluster.inspect(leader, SimServer::health_summary).flatten().unwrap();
     assert_eq!(summary.state, ClusterCondition::Down);
     assert!(summary.problems[..3].iter().all(|it| it.what.ends_with("a disk sync hangs")));
     scene.thaw();

@@ -48,23 +48,23 @@ impl Graph {
         let edges = vec![Vec::new(); start + 1 + replies.len()];
         let mut graph = Graph { edges, transactions: start };
         for (node, (_, place)) in (start + 1..).zip(&replies) {
-            graph.add(*place, &[node], Dependency::RealTime);
-            graph.add(node - 1, &[node], Dependency::RealTime);
+            graph.add_edges(*place, &[node], Dependency::RealTime);
+            graph.add_edges(node - 1, &[node], Dependency::RealTime);
         }
         for (place, transaction) in history.iter().enumerate() {
             let earlier = replies.partition_point(|(time, _)| *time < transaction.begun);
-            graph.add(start + earlier, &[place], Dependency::RealTime);
+            graph.add_edges(start + earlier, &[place], Dependency::RealTime);
         }
         graph
     }
 
-    pub fn add(&mut self, from: usize, to: &[usize], why: Dependency) {
+    pub fn add_edges(&mut self, from: usize, to: &[usize], why: Dependency) {
         self.edges[from].extend(to.iter().filter(|to| **to != from).map(|to| (*to, why)));
     }
 
     /// Checks that the graph is acyclic. If it is not, reports a cycle that uses the fewest kinds
     /// of dependency.
-    pub fn check(&self) -> Result<(), IndexedAnomaly> {
+    pub fn check_acyclic(&self) -> Result<(), IndexedAnomaly> {
         for (most, kind) in [
             (Dependency::WriteWrite, AnomalyKind::WriteCycle),
             (Dependency::WriteRead, AnomalyKind::ReadCycle),

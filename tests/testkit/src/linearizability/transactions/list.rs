@@ -38,7 +38,7 @@ impl<'h> ListHistory<'h> {
         Ok(())
     }
 
-    /// Checks for the anomalies that do not involve a cycle. `seen_writers` and `add_dependencies`
+    /// Checks for the anomalies that do not involve a cycle. `observed_writers` and `add_dependencies`
     /// assume that this check has passed.
     pub fn check_reads(&self, outcomes: &[Outcome]) -> Result<(), IndexedAnomaly> {
         for &(reader, seen) in &self.reads {
@@ -67,12 +67,12 @@ impl<'h> ListHistory<'h> {
     }
 
     /// Returns the transaction that wrote each value in the longest read.
-    pub fn seen_writers(&self) -> Vec<usize> {
+    pub fn observed_writers(&self) -> Vec<usize> {
         self.longest.1.iter().map(|value| self.writers[value]).collect()
     }
 
     pub fn add_dependencies(&self, outcomes: &[Outcome], graph: &mut Graph) {
-        let order = self.seen_writers();
+        let order = self.observed_writers();
         let is_unseen =
             |it: &usize| matches!(outcomes[*it], Outcome::Committed(_)) && !order.contains(it);
         // Committed appends that no read observed come after all observed ones, in an unknown
@@ -80,13 +80,13 @@ impl<'h> ListHistory<'h> {
         let unseen: Vec<usize> = self.appends.keys().copied().filter(is_unseen).collect();
         let writers_after = |length: usize| order.get(length..=length).unwrap_or(&unseen);
         for (length, writer) in (1..).zip(&order) {
-            graph.add(*writer, writers_after(length), Dependency::WriteWrite);
+            graph.add_edges(*writer, writers_after(length), Dependency::WriteWrite);
         }
         for &(reader, seen) in &self.reads {
             if let Some(last) = seen.last() {
-                graph.add(self.writers[last], &[reader], Dependency::WriteRead);
+                graph.add_edges(self.writers[last], &[reader], Dependency::WriteRead);
             }
-            graph.add(reader, writers_after(seen.len()), Dependency::ReadWrite);
+            graph.add_edges(reader, writers_after(seen.len()), Dependency::ReadWrite);
         }
     }
 }

@@ -125,7 +125,7 @@ fn find<Key: Ord>(history: &[Transaction<Key>]) -> Result<(), IndexedAnomaly> {
     }
     for list in lists.values() {
         list.check_reads(&outcomes)?;
-        for writer in list.seen_writers() {
+        for writer in list.observed_writers() {
             if outcomes[writer] == Outcome::Unknown {
                 outcomes[writer] = Outcome::Committed(u64::MAX);
             }
@@ -133,5 +133,5 @@ fn find<Key: Ord>(history: &[Transaction<Key>]) -> Result<(), IndexedAnomaly> {
     }
     let mut graph = Graph::with_real_time_edges(history);
     lists.values().for_each(|list| list.add_dependencies(&outcomes, &mut graph));
-    graph.check()
+    graph.check_acyclic()
 }

@@ -8,11 +8,11 @@ use aryavarth_topology::{
     ReplicationFactor, ShardCount, ShardId, Topology, TopologyChange,
 };
 
-use crate::health::assessment::HealthEvidence;
+use crate::health::assessment::HealthObservations;
 use crate::knowledge::last_seen::leaders;
 use crate::messages::{Heartbeat, LeaderReport};
 use crate::status::{
-    ClusterCondition, HealthSummary, MissingReason, OutageReason, UnreachableCause,
+    ClusterCondition, HealthSummary, MissingReplicaReason, OutageReason, UnreachableCause,
 };
 
 /// Three nodes and their reports. Node 1 leads the meta group and both shards.
@@ -61,13 +61,13 @@ fn three() -> Reports {
 }
 
 impl Reports {
-    fn evidence(&self) -> HealthEvidence<'_> {
+    fn evidence(&self) -> HealthObservations<'_> {
         let reachability = |node: NodeId| match self.silent.contains_key(&node) {
             true => Reachability::Unreachable,
             false => Reachability::Reachable,
         };
         let heartbeats = || self.heartbeats.iter().map(|(node, heartbeat)| (*node, heartbeat));
-        HealthEvidence {
+        HealthObservations {
             claimants: BTreeMap::new(),
             topology: &self.topology,
             timing: aryavarth_replication::Timing::default(),
@@ -97,7 +97,7 @@ fn describe(summary: &HealthSummary) -> String {
 fn a_node_that_gets_no_copies_is_a_problem() {
     let seen = three();
     let stalled = BTreeMap::from([(NodeId(3), ShardId(2))]);
-    let summary = HealthEvidence { stalled, ..seen.evidence() }.summary();
+    let summary = HealthObservations { stalled, ..seen.evidence() }.summary();
     assert!(describe(&summary).contains("no progress with a new copy of shard 2"), "{summary:?}");
 }
 
@@ -180,11 +180,11 @@ fn an_unreachable_node_delays_the_end_of_a_rotation() {
 fn stopped_replicas_of_reachable_nodes_do_not_count() {
     let mut seen = three();
     let heartbeat = seen.heartbeats.get_mut(&NodeId(2)).unwrap();
-    heartbeat.stopped.insert(1, MissingReason::DiskFull);
+    heartbeat.stopped.insert(1, MissingReplicaReason::DiskFull);
     let summary = seen.summary();
     assert_eq!(summary.state, ClusterCondition::AtRisk);
     assert!(describe(&summary).starts_with("node 2 (10.0.0.2:6379): disk full, 1 copy stopped\n"));
-    seen.heartbeats.get_mut(&NodeId(3)).unwrap().stopped.insert(1, MissingReason::DiskFull);
+    seen.heartbeats.get_mut(&NodeId(3)).unwrap().stopped.insert(1, MissingReplicaReason::DiskFull);
     let summary = seen.summary();
     assert_eq!(summary.state, ClusterCondition::Down);
     assert_eq!(summary.outages[0].reason, OutageReason::NoMajority);

@@ -11,7 +11,7 @@ fn await_summary(
     what: &str,
     is: impl Fn(&HealthSummary) -> bool,
 ) -> HealthSummary {
-    let summary = || place.running().member().known().summary.clone();
+    let summary = || place.running_node().member().known().summary.clone();
     place.world.eventually(what, || Some(summary()).filter(&is))
 }
 
@@ -56,7 +56,7 @@ fn a_certificate_is_a_notice_before_its_expiry_and_a_risk_afterwards() {
     let world = TestSimulation::new();
     let _entered = world.enter();
     let places = start_three_nodes(&world);
-    let certificates = &places[2].running().host.certificates;
+    let certificates = &places[2].running_node().host.certificates;
     for (has_expired, state) in [(false, ClusterCondition::Ok), (true, ClusterCondition::AtRisk)] {
         // Use an extreme value, because a peer can report an arbitrary expiry time.
         let expires = u64::MAX;

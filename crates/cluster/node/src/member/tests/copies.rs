@@ -6,28 +6,28 @@ use std::net::SocketAddr;
 use aryavarth_topology::NodeId;
 
 use super::harness::{
-    BootOutcome, TestNode, await_replicated, await_stable, start_with_join_list, write,
+    BootOutcome, TestNode, await_replicated, await_stable, join_startup_mode, write,
 };
-use super::lives::{all, start_three_nodes};
+use super::lives::{node_refs, start_three_nodes};
 use super::world::TestSimulation;
-use crate::membership::claims::UNCONFIRMED_MARK;
+use crate::membership::claims::UNCONFIRMED_MARKER_FILE;
 use crate::repair::replacement::is_being_replaced;
 use crate::{AdminRequest, NodeError, StartupMode};
 
 /// Returns the id and the peer address of each node, as `place` knows them.
 fn members(place: &TestNode) -> Vec<(NodeId, SocketAddr)> {
-    let topology = place.running().topology();
+    let topology = place.running_node().topology();
     topology.nodes().map(|node| (node.id, node.peer.to_string().parse().unwrap())).collect()
 }
 
 /// Returns the problems in the status of `place`, with the advice for them.
 fn advice(place: &TestNode) -> String {
-    let running = place.running();
+    let running = place.running_node();
     format!("{:?}", running.run(running.node.collect_status()).unwrap().summary.problems)
 }
 
 fn set_address(member: &TestNode, node: u64, peer: SocketAddr) -> Result<(), NodeError> {
-    let running = member.running();
+    let running = member.running_node();
     running.run(running.member().set_address(NodeId(node), peer))
 }
 
@@ -44,11 +44,11 @@ fn assert_serving(places: &[TestNode]) {
     world.eventually("the topology has the addresses", || {
         places.iter().all(|place| members(place) == expected).then_some(())
     });
-    await_stable(&all(places), 3, 3);
-    write(&all(places), "new", "2");
-    await_replicated(&all(places), "old", "1");
-    await_replicated(&all(places), "new", "2");
-    places.iter().for_each(|place| assert_eq!(place.running().shutdown_reason(), None));
+    await_stable(&node_refs(places), 3, 3);
+    write(&node_refs(places), "new", "2");
+    await_replicated(&node_refs(places), "old", "1");
+    await_replicated(&node_refs(places), "new", "2");
+    places.iter().for_each(|place| assert_eq!(place.running_node().shutdown_reason(), None));
 }
 
 /// Appends a new node to the cluster and removes the node at `index`.
@@ -58,17 +58,19 @@ fn replace(places: &mut Vec<TestNode>, index: usize) {
     successor.join(&places[1]);
     // The removal is refused until the new node is active.
     let removal = AdminRequest::Remove(places[index].id().0);
-    world.eventually("the removal begins", || places[1].running().request(removal.clone()).ok());
+    world.eventually("the removal begins", || {
+        places[1].running_node().request(removal.clone()).ok()
+    });
     world.eventually("the node is removed", || (members(&places[1]).len() == 3).then_some(()));
     places.remove(index);
     places.push(successor);
-    await_stable(&all(places), 3, 3);
+    await_stable(&node_refs(places), 3, 3);
 }
 
 fn production(world: &TestSimulation) -> Vec<TestNode<'_>> {
     let places = start_three_nodes(world);
-    write(&all(&places), "old", "1");
-    await_replicated(&all(&places), "old", "1");
+    write(&node_refs(&places), "old", "1");
+    await_replicated(&node_refs(&places), "old", "1");
     places
 }
 
@@ -79,17 +81,17 @@ fn a_copy_waits_while_its_original_restarts_whether_or_not_it_is_behind() {
         let _entered = world.enter();
         let mut places = production(&world);
         places[2].kill();
-        let mut copy = places[2].copy();
+        let mut copy = places[2].clone_with_new_addresses();
         if is_behind {
             places[2].start(StartupMode::Resume).unwrap();
-            write(&all(&places), "later", "1");
-            await_replicated(&all(&places), "later", "1");
+            write(&node_refs(&places), "later", "1");
+            await_replicated(&node_refs(&places), "later", "1");
             world.sleep(2);
             places[2].kill();
         }
         world.sleep(8);
         // A copied `join` setting does not prove that the copy is the real node either.
-        for start in [StartupMode::Resume, start_with_join_list(&places)] {
+        for start in [StartupMode::Resume, join_startup_mode(&places)] {
             assert_eq!(copy.boot(start).unwrap(), BootOutcome::Waits);
         }
         let advice = advice(&places[0]);
@@ -106,7 +108,7 @@ fn a_copy_that_has_met_its_original_does_not_start_when_the_whole_cluster_is_dow
     let world = TestSimulation::new();
     let _entered = world.enter();
     let mut places = production(&world);
-    let mut copy = places[1].copy();
+    let mut copy = places[1].clone_with_new_addresses();
     assert!(matches!(
         copy.boot(StartupMode::Resume),
         Err(NodeError::Copied { node: NodeId(2), .. })
@@ -124,7 +126,7 @@ fn a_node_moves_once_an_operator_confirms_its_address() {
     let _entered = world.enter();
     let mut places = production(&world);
     places[1].kill();
-    places[1].relocate();
+    places[1].assign_new_addresses();
     assert_eq!(places[1].boot(StartupMode::Resume).unwrap(), BootOutcome::Waits);
     set_address(&places[0], 9, places[1].peer).unwrap_err();
     set_address(&places[0], 2, places[1].peer).unwrap();
@@ -139,7 +141,7 @@ fn a_majority_moves_once_an_operator_confirms_it_on_the_node_that_stayed() {
     let mut places = production(&world);
     for moved in &mut places[1..] {
         moved.kill();
-        moved.relocate();
+        moved.assign_new_addresses();
     }
     for index in 1..3 {
         assert_eq!(places[index].boot(StartupMode::Resume).unwrap(), BootOutcome::Waits);
@@ -162,7 +164,7 @@ fn a_mistyped_address_does_not_lock_the_node_out() {
     assert_eq!(places[1].boot(StartupMode::Resume).unwrap(), BootOutcome::Runs);
     // The rejected startup must not leave its marker file behind, because the marker would keep
     // this node from starting first if the whole cluster later moves to new addresses.
-    assert_eq!(places[1].data_dir().read(UNCONFIRMED_MARK).unwrap(), None);
+    assert_eq!(places[1].data_dir().read(UNCONFIRMED_MARKER_FILE).unwrap(), None);
     assert_serving(&places);
 }
 
@@ -171,12 +173,12 @@ fn a_rolled_back_node_is_replaced_at_an_address_that_the_members_list() {
     let world = TestSimulation::new();
     let _entered = world.enter();
     let mut places = production(&world);
-    let image = places[2].copy();
-    write(&all(&places), "later", "1");
-    await_replicated(&all(&places), "later", "1");
+    let image = places[2].clone_with_new_addresses();
+    write(&node_refs(&places), "later", "1");
+    await_replicated(&node_refs(&places), "later", "1");
     world.sleep(2);
     places[2] = image;
-    let start = start_with_join_list(&places);
+    let start = join_startup_mode(&places);
     // Only the members' own `join` setting is trusted, so restart them one at a time with the new
     // list.
     for place in &mut places[..2] {
@@ -197,9 +199,9 @@ fn all_nodes_restart_at_new_addresses() {
         let _entered = world.enter();
         let mut places = production(&world);
         places.iter_mut().for_each(TestNode::kill);
-        places.iter_mut().for_each(TestNode::relocate);
+        places.iter_mut().for_each(TestNode::assign_new_addresses);
         let start = match lists_all {
-            true => start_with_join_list(&places),
+            true => join_startup_mode(&places),
             false => StartupMode::Join { member: places[1].peer.to_string() },
         };
         boot_all(&mut places[..2], &start);
@@ -210,7 +212,7 @@ fn all_nodes_restart_at_new_addresses() {
         // The move is complete, so any further address change has to be confirmed again.
         places[2].kill();
         world.sleep(5);
-        assert_eq!(places[2].copy().boot(start).unwrap(), BootOutcome::Waits);
+        assert_eq!(places[2].clone_with_new_addresses().boot(start).unwrap(), BootOutcome::Waits);
     }
 }
 
@@ -226,7 +228,7 @@ fn all_nodes_restart_at_addresses_that_other_nodes_had() {
     let start = StartupMode::Join { member: places[0].peer.to_string() };
     boot_all(&mut places[..2], &start);
     world.sleep(10);
-    write(&all(&places[..2]), "without the third", "1");
+    write(&node_refs(&places[..2]), "without the third", "1");
     boot_all(&mut places[2..], &start);
     assert_serving(&places);
 }
@@ -238,11 +240,11 @@ fn nodes_swap_their_peer_addresses_and_get_new_client_addresses() {
     let mut places = production(&world);
     places.iter_mut().for_each(TestNode::kill);
     let peers: Vec<SocketAddr> = places.iter().map(|place| place.peer).collect();
-    places.iter_mut().for_each(TestNode::relocate);
+    places.iter_mut().for_each(TestNode::assign_new_addresses);
     for (place, index) in places.iter_mut().zip([0, 2, 1]) {
         place.peer = peers[index];
     }
-    let start = start_with_join_list(&places);
+    let start = join_startup_mode(&places);
     boot_all(&mut places, &start);
     assert_serving(&places);
 }
@@ -254,10 +256,11 @@ fn copies_that_found_only_each_other_cannot_reach_into_the_original_cluster() {
     let mut places = production(&world);
     places.iter_mut().for_each(TestNode::kill);
     // The topology of these two copies still contains the address of the third original node.
-    let mut copies: Vec<TestNode> = places[..2].iter().map(TestNode::copy).collect();
-    let start = start_with_join_list(&copies);
+    let mut copies: Vec<TestNode> =
+        places[..2].iter().map(TestNode::clone_with_new_addresses).collect();
+    let start = join_startup_mode(&copies);
     boot_all(&mut copies, &start);
-    write(&all(&copies), "old", "staging");
+    write(&node_refs(&copies), "old", "staging");
     // A node that joins the copies has an id that the original cluster does not know.
     let mut added = TestNode::new(&world);
     added.join(&copies[0]);
@@ -265,7 +268,7 @@ fn copies_that_found_only_each_other_cannot_reach_into_the_original_cluster() {
     // running on copied directories.
     boot_all(&mut places[2..], &StartupMode::Resume);
     world.sleep(10);
-    assert_eq!(places[2].running().value("old").as_deref(), Some("1"));
+    assert_eq!(places[2].running_node().get_value("old").as_deref(), Some("1"));
     assert_eq!(members(&places[2]).len(), 3);
     boot_all(&mut places[..2], &StartupMode::Resume);
     world.sleep(10);
@@ -278,9 +281,9 @@ fn the_recovery_of_a_copy_does_not_end_the_original_cluster() {
     let _entered = world.enter();
     let mut places = production(&world);
     places.iter_mut().for_each(TestNode::kill);
-    let mut copy = places[0].copy();
+    let mut copy = places[0].clone_with_new_addresses();
     assert_eq!(copy.boot(StartupMode::Resume).unwrap(), BootOutcome::Runs);
-    let running = copy.running();
+    let running = copy.running_node();
     let plan = running.run(running.member().recover(None)).unwrap();
     running.run(running.member().recover(Some(&plan.code))).unwrap();
     boot_all(&mut places, &StartupMode::Resume);
@@ -297,7 +300,7 @@ fn the_copy_of_a_removed_node_does_not_join_as_a_new_one() {
     let world = TestSimulation::new();
     let _entered = world.enter();
     let mut places = production(&world);
-    let mut copy = places[2].copy();
+    let mut copy = places[2].clone_with_new_addresses();
     replace(&mut places, 2);
     world.sleep(2);
     let refused = copy.boot(StartupMode::Resume).unwrap_err().to_string();

@@ -5,10 +5,10 @@ use aryavarth::disk::sim::CrashPlan;
 use aryavarth_topology::{ReplicationFactor, ShardId, Sharding};
 
 use super::harness::{
-    BootOutcome, TestNode, await_replicated, await_stable, bootstrap_start, start_with_join_list,
-    write,
+    BootOutcome, TestNode, await_replicated, await_stable, bootstrap_startup_mode,
+    join_startup_mode, write,
 };
-use super::lives::{all, start_three_nodes};
+use super::lives::{node_refs, start_three_nodes};
 use super::world::TestSimulation;
 use crate::repair::differences;
 use crate::{DataDir, ForkedCluster, NodeError, StartupMode, fork};
@@ -19,7 +19,7 @@ fn fork_all(places: &[TestNode]) -> Result<ForkedCluster, NodeError> {
 }
 
 fn boot_all(places: &mut [TestNode]) {
-    let start = start_with_join_list(places);
+    let start = join_startup_mode(places);
     for place in places {
         assert_eq!(place.boot(start.clone()).unwrap(), BootOutcome::Runs);
     }
@@ -31,11 +31,11 @@ fn keys() -> impl Iterator<Item = String> {
 }
 
 fn write_keys(places: &[TestNode], value: &str) {
-    keys().for_each(|key| write(&all(places), &key, value));
+    keys().for_each(|key| write(&node_refs(places), &key, value));
 }
 
 fn await_keys(places: &[TestNode], value: &str) {
-    keys().for_each(|key| await_replicated(&all(places), &key, value));
+    keys().for_each(|key| await_replicated(&node_refs(places), &key, value));
 }
 
 /// Takes a disk snapshot of each running node in turn, with writes and an election in between. Only
@@ -47,7 +47,7 @@ fn staggered_snapshots<'w>(places: &mut [TestNode<'w>]) -> Vec<TestNode<'w>> {
         write_keys(places, value);
         await_keys(places, value);
         places[0].world.sleep(2);
-        snapshots.push(places[index].copy());
+        snapshots.push(places[index].clone_with_new_addresses());
         places[index].stop();
         places[index].start(StartupMode::Resume).unwrap();
     }
@@ -63,22 +63,23 @@ fn snapshots_of_different_times_become_an_independent_cluster_with_the_newest_da
     // One of the snapshots is started by mistake before the fork.
     snapshots[0].boot(StartupMode::Resume).unwrap_err();
     let forked = fork_all(&snapshots).unwrap();
-    assert_eq!(forked.origin, places[0].running().topology().cluster());
-    assert_ne!(forked.topology.cluster(), forked.origin);
+    assert_eq!(forked.origin, places[0].running_node().topology().cluster_id());
+    assert_ne!(forked.topology.cluster_id(), forked.origin);
     // The two outdated snapshots are a majority, but must not serve without the third.
-    let start = start_with_join_list(&snapshots);
+    let start = join_startup_mode(&snapshots);
     for outdated in &mut snapshots[..2] {
         assert_eq!(outdated.boot(start.clone()).unwrap(), BootOutcome::Runs);
     }
     world.sleep(10);
-    let leads_data = |place: &TestNode| (1..=3).any(|it| place.running().leads(ShardId(it)));
+    let leads_data =
+        |place: &TestNode| (1..=3).any(|it| place.running_node().is_leader_of(ShardId(it)));
     assert!(!snapshots[..2].iter().any(leads_data));
     assert_eq!(snapshots[2].boot(start).unwrap(), BootOutcome::Runs);
-    await_stable(&all(&snapshots), 3, 3);
+    await_stable(&node_refs(&snapshots), 3, 3);
     await_keys(&snapshots, "newest");
     write_keys(&snapshots, "staging");
     await_keys(&snapshots, "staging");
-    await_stable(&all(&places), 3, 3);
+    await_stable(&node_refs(&places), 3, 3);
     await_keys(&places, "newest");
 }
 
@@ -89,7 +90,7 @@ fn one_snapshot_is_enough_if_it_has_all_shards() {
     let places = start_three_nodes(&world);
     write_keys(&places, "1");
     await_keys(&places, "1");
-    let mut forked = vec![places[1].copy()];
+    let mut forked = vec![places[1].clone_with_new_addresses()];
     fork_all(&forked).unwrap();
     boot_all(&mut forked);
     for _ in 0..2 {
@@ -97,7 +98,7 @@ fn one_snapshot_is_enough_if_it_has_all_shards() {
         added.join(&forked[0]);
         forked.push(added);
     }
-    await_stable(&all(&forked), 3, 3);
+    await_stable(&node_refs(&forked), 3, 3);
     await_keys(&forked, "1");
 }
 
@@ -108,13 +109,14 @@ fn snapshots_that_were_forked_one_by_one_report_that_they_are_separate_clusters(
     let places = start_three_nodes(&world);
     write_keys(&places, "1");
     await_keys(&places, "1");
-    let mut snapshots: Vec<TestNode> = places[..2].iter().map(TestNode::copy).collect();
+    let mut snapshots: Vec<TestNode> =
+        places[..2].iter().map(TestNode::clone_with_new_addresses).collect();
     for snapshot in snapshots.chunks(1) {
         fork_all(snapshot).unwrap();
     }
     boot_all(&mut snapshots);
     world.eventually("the status has the cause", || {
-        let problems = snapshots[0].running().member().known().summary.problems.clone();
+        let problems = snapshots[0].running_node().member().known().summary.problems.clone();
         problems.iter().any(|it| it.what.contains("two clusters")).then_some(())
     });
 }
@@ -125,8 +127,8 @@ fn a_fork_keeps_neither_an_odd_replica_nor_the_addresses_of_the_original() {
     let _entered = world.enter();
     let places = start_three_nodes(&world);
     world.sleep(2);
-    let snapshots: Vec<TestNode> = places.iter().map(TestNode::copy).collect();
-    differences::save_as_divergent(&snapshots[0].data_dir(), places[0].id(), ShardId(2)).unwrap();
+    let snapshots: Vec<TestNode> = places.iter().map(TestNode::clone_with_new_addresses).collect();
+    differences::persist_divergence(&snapshots[0].data_dir(), places[0].id(), ShardId(2)).unwrap();
     let forked = fork_all(&snapshots).unwrap();
     assert!(!forked.nodes[0].shards.contains(&ShardId(2)), "{:?}", forked.nodes);
     let mut addresses = forked.topology.nodes().flat_map(|node| [&node.client, &node.peer]);
@@ -143,7 +145,7 @@ fn snapshots_from_before_and_after_splits_keep_all_keys() {
         StartupMode::Found { shards: Sharding::DEFAULT, factor: ReplicationFactor::Three };
     places[0].start(growing).unwrap();
     write_keys(&places, "before");
-    let mut snapshots = vec![places[0].copy()];
+    let mut snapshots = vec![places[0].clone_with_new_addresses()];
     for host in 2..=5 {
         // Use a separate IP address for each node, because the shard count grows with the number of
         // hosts.
@@ -153,12 +155,12 @@ fn snapshots_from_before_and_after_splits_keep_all_keys() {
         places.push(added);
     }
     world.eventually("a shard is split off", || {
-        (places[0].running().topology().groups().len() > 2).then_some(())
+        (places[0].running_node().topology().groups().len() > 2).then_some(())
     });
     world.sleep(30);
     write_keys(&places, "after");
     await_keys(&places, "after");
-    snapshots.extend(places[1..].iter().map(TestNode::copy));
+    snapshots.extend(places[1..].iter().map(TestNode::clone_with_new_addresses));
     fork_all(&snapshots).unwrap();
     boot_all(&mut snapshots);
     world.sleep(30);
@@ -172,18 +174,24 @@ fn a_fork_is_refused_and_changes_nothing_unless_the_snapshots_are_complete_and_b
     let world = TestSimulation::new();
     let _entered = world.enter();
     let mut places = vec![TestNode::new(&world), TestNode::new(&world)];
-    places[0].start(bootstrap_start()).unwrap();
+    places[0].start(bootstrap_startup_mode()).unwrap();
     let (first, second) = places.split_at_mut(1);
     second[0].join(&first[0]);
     // In a cluster of two nodes, each shard has only one replica.
-    await_stable(&all(&places), 1, 1);
+    await_stable(&node_refs(&places), 1, 1);
     let mut other = TestNode::new(&world);
-    other.start(bootstrap_start()).unwrap();
+    other.start(bootstrap_startup_mode()).unwrap();
     for (mut snapshots, why) in [
-        (vec![places[1].copy()], "has a complete copy of shard"),
-        (vec![places[0].copy(), places[0].copy()], "both belong to node 1"),
-        (vec![places[1].copy(), other.copy()], "belong to different clusters"),
-        (vec![places[0].copy(), TestNode::new(&world)], "no cluster.toml"),
+        (vec![places[1].clone_with_new_addresses()], "has a complete copy of shard"),
+        (
+            vec![places[0].clone_with_new_addresses(), places[0].clone_with_new_addresses()],
+            "both belong to node 1",
+        ),
+        (
+            vec![places[1].clone_with_new_addresses(), other.clone_with_new_addresses()],
+            "belong to different clusters",
+        ),
+        (vec![places[0].clone_with_new_addresses(), TestNode::new(&world)], "no cluster.toml"),
     ] {
         let refused = fork_all(&snapshots).unwrap_err().to_string();
         assert!(refused.contains(why), "{refused}");
@@ -205,7 +213,7 @@ fn an_interrupted_fork_is_completed_by_repeating_it() {
     let mut places = start_three_nodes(&world);
     let snapshots = staggered_snapshots(&mut places);
     drop(places);
-    let copies = || snapshots.iter().map(TestNode::copy).collect::<Vec<_>>();
+    let copies = || snapshots.iter().map(TestNode::clone_with_new_addresses).collect::<Vec<_>>();
     let complete = copies();
     fork_all(&complete).unwrap();
     for (victim, calls) in complete.iter().map(|place| place.disk.calls()).enumerate() {
@@ -216,11 +224,11 @@ fn an_interrupted_fork_is_completed_by_repeating_it() {
             interrupted[victim].disk.crash_at(call);
             let _ = fork_all(&interrupted);
             for place in &mut interrupted {
-                place.disk = world.adopt_disk(place.disk.crashed_image(CrashPlan::LoseUnsynced));
+                place.disk = world.register_disk(place.disk.crashed_image(CrashPlan::LoseUnsynced));
             }
             fork_all(&interrupted).unwrap_or_else(|error| panic!("{victim}, call {call}: {error}"));
             boot_all(&mut interrupted);
-            await_stable(&all(&interrupted), 3, 3);
+            await_stable(&node_refs(&interrupted), 3, 3);
             await_keys(&interrupted, "newest");
         }
     }

@@ -7,7 +7,9 @@ use aryavarth_topology::{
     ClusterId, NewNode, ReplicationFactor, ShardCount, ShardMap, Sharding, Topology,
 };
 
-use super::harness::{FakeHost, SHARDS, TestNode, await_replicated, await_stable, bootstrap_start};
+use super::harness::{
+    FakeHost, SHARDS, TestNode, await_replicated, await_stable, bootstrap_startup_mode,
+};
 use super::world::TestSimulation;
 use crate::context::NodeContext;
 use crate::files::identity_file::{IdentityFile, MembershipPhase, StoreContent};
@@ -126,17 +128,17 @@ fn an_interrupted_founding_is_completed_at_the_next_start() {
         // The bootstrap must resume whether or not it is requested again at startup.
         let start = match number % 3 {
             0 => StartupMode::Resume,
-            1 => bootstrap_start(),
+            1 => bootstrap_startup_mode(),
             _ => StartupMode::Listed {
                 nodes: vec![place.peer.to_string(), "127.0.0.1:1".to_owned()],
             },
         };
         place.start(start).unwrap_or_else(|error| panic!("{until:?}: {error}"));
         await_stable(&[&place], 1, 1);
-        assert_eq!(place.running().topology().cluster(), CLUSTER, "{until:?}");
+        assert_eq!(place.running_node().topology().cluster_id(), CLUSTER, "{until:?}");
         let identity_file = IdentityFile::read(&place.data_dir()).unwrap().unwrap();
         assert!(matches!(identity_file.phase, MembershipPhase::Member { .. }), "{until:?}");
-        for (shard, group) in place.running().shards.groups() {
+        for (shard, group) in place.running_node().shards.groups() {
             assert!(group.status().purged.is_some(), "{until:?} {shard}");
         }
         await_replicated(&[&place], "old", "1");

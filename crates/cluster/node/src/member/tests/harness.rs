@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use aryavarth::disk::sim::SimDisk;
 use aryavarth::{Durability, KvStore, Options, WriteBatch};
-use aryavarth_replication::{MessageStream, ProposalBasis, Secret, Timing, Watchdog, simulation};
+use aryavarth_replication::{
+    MessageStream, ProposalPrecondition, Secret, Timing, Watchdog, simulation,
+};
 use aryavarth_settings::OnCorruption;
 use aryavarth_topology::{
     META_GROUP, NodeId, NodeState, ReplicationFactor, ShardCount, ShardId, Sharding, Topology,
@@ -16,7 +18,7 @@ use parking_lot::Mutex;
 
 use super::world::TestSimulation;
 use crate::member::Member;
-use crate::reserved::group_of;
+use crate::reserved::group_for_key;
 use crate::{
     AdminRequest, BoxedFuture, ClusterNode, ClusterOptions, ClusterPolicy, DataDir, Host,
     LocalShards, NodeContext, NodeError, StartupMode, open_or_replace,
@@ -122,11 +124,11 @@ pub enum BootOutcome {
 }
 
 /// Returns the startup mode for a node whose `join` setting lists the given nodes.
-pub fn start_with_join_list(places: &[TestNode]) -> StartupMode {
+pub fn join_startup_mode(places: &[TestNode]) -> StartupMode {
     StartupMode::Listed { nodes: places.iter().map(|place| place.peer.to_string()).collect() }
 }
 
-pub fn bootstrap_start() -> StartupMode {
+pub fn bootstrap_startup_mode() -> StartupMode {
     let shards = Sharding::Fixed(ShardCount::new(SHARDS).unwrap());
     StartupMode::Found { shards, factor: ReplicationFactor::Three }
 }
@@ -145,7 +147,7 @@ impl<'w> TestNode<'w> {
 
     /// Returns a new test node with different addresses whose disk is a snapshot of this node's
     /// disk.
-    pub fn copy(&self) -> TestNode<'w> {
+    pub fn clone_with_new_addresses(&self) -> TestNode<'w> {
         let copy = TestNode::new(self.world);
         for (path, _) in self.disk.files() {
             copy.disk.put_file(&path, &self.disk.contents(&path));
@@ -154,7 +156,7 @@ impl<'w> TestNode<'w> {
     }
 
     /// Assigns new addresses to the stopped node.
-    pub fn relocate(&mut self) {
+    pub fn assign_new_addresses(&mut self) {
         self.peer = self.world.new_address();
         self.client = self.world.new_address();
     }
@@ -169,7 +171,7 @@ impl<'w> TestNode<'w> {
         let Ok(opened) = self.world.run(&self.world.new_host(), opening) else {
             return Ok(BootOutcome::Waits);
         };
-        self.start_on(opened?, start).map(|_| BootOutcome::Runs)
+        self.start_with_store(opened?, start).map(|_| BootOutcome::Runs)
     }
 
     pub fn data_dir(&self) -> DataDir {
@@ -177,7 +179,7 @@ impl<'w> TestNode<'w> {
     }
 
     pub fn store_options(&self) -> Options {
-        Options::tiny().durability(Durability::Os).disk(Arc::new(self.disk.clone()))
+        Options::tiny_for_tests().durability(Durability::Os).disk(Arc::new(self.disk.clone()))
     }
 
     pub fn open_store(&self) -> KvStore {
@@ -201,11 +203,11 @@ impl<'w> TestNode<'w> {
     }
 
     pub fn start(&mut self, start: StartupMode) -> Result<&RunningNode<'w>, NodeError> {
-        self.start_on(self.open_store(), start)
+        self.start_with_store(self.open_store(), start)
     }
 
     /// Starts the node on a store that is already open.
-    pub fn start_on(
+    pub fn start_with_store(
         &mut self,
         store: KvStore,
         start: StartupMode,
@@ -241,17 +243,17 @@ impl<'w> TestNode<'w> {
     pub fn join(&mut self, member: &TestNode) -> &RunningNode<'w> {
         let member = member.peer.to_string();
         self.start(StartupMode::Join { member }).unwrap();
-        let running = self.running();
+        let running = self.running_node();
         self.world.eventually("it is admitted", || running.node.member().map(|_| ()));
         running
     }
 
-    pub fn running(&self) -> &RunningNode<'w> {
+    pub fn running_node(&self) -> &RunningNode<'w> {
         self.running.as_ref().unwrap()
     }
 
     pub fn id(&self) -> NodeId {
-        self.running().member().id()
+        self.running_node().member().id()
     }
 
     /// Crashes the node.
@@ -263,7 +265,7 @@ impl<'w> TestNode<'w> {
 
     /// Stops the node gracefully.
     pub fn stop(&mut self) {
-        let running = self.running();
+        let running = self.running_node();
         running.run(running.member().transfer_all_leaderships());
         running.run(running.member().stop());
         self.kill();
@@ -300,11 +302,11 @@ impl RunningNode<'_> {
         self.host.ended.lock().clone()
     }
 
-    pub fn leads(&self, shard: ShardId) -> bool {
+    pub fn is_leader_of(&self, shard: ShardId) -> bool {
         self.shards.get(shard).lease().is_some()
     }
 
-    pub fn value(&self, key: &str) -> Option<String> {
+    pub fn get_value(&self, key: &str) -> Option<String> {
         self.store.get(key).unwrap().map(|value| String::from_utf8(value).unwrap())
     }
 }
@@ -312,12 +314,13 @@ impl RunningNode<'_> {
 /// Writes a key through the leader of its shard.
 pub fn write(places: &[&TestNode], key: &str, value: &str) {
     places[0].world.eventually("a write goes through", || {
-        let shard = group_of(places[0].running().shards.slots(), key.as_bytes());
-        let leader = places.iter().find(|place| place.running().leads(shard))?.running();
+        let shard = group_for_key(places[0].running_node().shards.slots(), key.as_bytes());
+        let leader =
+            places.iter().find(|place| place.running_node().is_leader_of(shard))?.running_node();
         let group = leader.shards.get(shard).group()?;
         let mut batch = WriteBatch::new();
         batch.set(key, value);
-        let proposed = group.propose(Arc::new(batch), ProposalBasis::Anything);
+        let proposed = group.propose(Arc::new(batch), ProposalPrecondition::Anything);
         leader.run(proposed).ok()
     });
 }
@@ -326,18 +329,19 @@ pub fn write(places: &[&TestNode], key: &str, value: &str) {
 /// and the expected number of voters, and leadership is balanced.
 pub fn await_stable(places: &[&TestNode], voters: usize, meta: usize) {
     places[0].world.eventually("the cluster comes to rest", || {
-        let topology = places[0].running().topology();
+        let topology = places[0].running_node().topology();
         let agreed =
-            places.iter().all(|place| place.running().topology().epoch() == topology.epoch());
+            places.iter().all(|place| place.running_node().topology().epoch() == topology.epoch());
         let right = |(shard, group): (ShardId, &aryavarth_topology::Replicas)| {
             let wanted = if shard == META_GROUP { meta } else { voters };
             group.running.is_none()
                 && group.voters.len() == wanted
-                && places.iter().filter(|place| place.running().leads(shard)).count() == 1
+                && places.iter().filter(|place| place.running_node().is_leader_of(shard)).count()
+                    == 1
         };
         let here = places.iter().all(|place| {
-            let running = place.running();
-            let mine: Vec<_> = topology.groups_of(place.id()).collect();
+            let running = place.running_node();
+            let mine: Vec<_> = topology.groups_on_node(place.id()).collect();
             running.shards.groups().map(|(shard, _)| shard).eq(mine)
         });
         let active: Vec<_> = places
@@ -348,7 +352,7 @@ pub fn await_stable(places: &[&TestNode], voters: usize, meta: usize) {
             .collect();
         let led = active.iter().map(|place| {
             let shards = topology.groups().filter(|(shard, _)| *shard != META_GROUP);
-            shards.filter(|(shard, _)| place.running().leads(*shard)).count()
+            shards.filter(|(shard, _)| place.running_node().is_leader_of(*shard)).count()
         });
         let (least, most) = led.fold((usize::MAX, 0), |(l, m), n| (l.min(n), m.max(n)));
         (agreed && topology.groups().all(right) && here && most <= least + 1).then_some(())
@@ -358,12 +362,12 @@ pub fn await_stable(places: &[&TestNode], voters: usize, meta: usize) {
 /// Waits until `key` has `value` on all replicas of its shard.
 pub fn await_replicated(places: &[&TestNode], key: &str, value: &str) {
     places[0].world.eventually("a key is on all replicas", || {
-        let shard = group_of(places[0].running().shards.slots(), key.as_bytes());
+        let shard = group_for_key(places[0].running_node().shards.slots(), key.as_bytes());
         let mut holders = places
             .iter()
-            .filter(|place| place.running().shards.get(shard).group().is_some())
+            .filter(|place| place.running_node().shards.get(shard).group().is_some())
             .peekable();
         holders.peek()?;
-        holders.all(|p| p.running().value(key).as_deref() == Some(value)).then_some(())
+        holders.all(|p| p.running_node().get_value(key).as_deref() == Some(value)).then_some(())
     });
 }

@@ -5,14 +5,14 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth::{UnixMillis, WriteBatch};
-use aryavarth_replication::ProposalBasis;
+use aryavarth_replication::ProposalPrecondition;
 use aryavarth_topology::{ReplicationFactor, ShardCount, ShardId, Sharding, Slot};
 
 use super::harness::{RunningNode, TestNode, await_replicated, await_stable, write};
-use super::lives::{all, start_three_nodes};
+use super::lives::{node_refs, start_three_nodes};
 use super::world::TestSimulation;
 use crate::StartupMode;
-use crate::reserved::group_of;
+use crate::reserved::group_for_key;
 use crate::status::ClusterCondition;
 
 /// Enough shards that the pause between scans of idle groups exceeds the heartbeat interval.
@@ -29,8 +29,8 @@ fn idle_nodes_repeat_few_reports_and_still_notice_failures() {
     second.join(&first);
     third.join(&first);
     await_stable(&[&first, &second, &third], 3, 3);
-    let wait = |seconds| first.running().run(tokio::time::sleep(Duration::from_secs(seconds)));
-    let member = first.running().member();
+    let wait = |seconds| first.running_node().run(tokio::time::sleep(Duration::from_secs(seconds)));
+    let member = first.running_node().member();
     let reports = || member.known().last_seen.heartbeats().flat_map(|(_, it)| &it.led).count();
     let revision = || member.known().last_seen.revision();
     wait(6);
@@ -49,7 +49,9 @@ fn idle_nodes_repeat_few_reports_and_still_notice_failures() {
 
     third.kill();
     wait(1);
-    let is_served = |shard| first.running().leads(shard) || second.running().leads(shard);
+    let is_served = |shard| {
+        first.running_node().is_leader_of(shard) || second.running_node().is_leader_of(shard)
+    };
     assert!((0..=SHARDS).map(ShardId).all(is_served));
     wait(3);
     assert_eq!(member.known().summary.state, ClusterCondition::AtRisk);
@@ -59,16 +61,16 @@ fn idle_nodes_repeat_few_reports_and_still_notice_failures() {
 const KEYS: [&str; 3] = ["b", "c", "a"];
 
 fn shard_of(places: &[TestNode], key: &str) -> ShardId {
-    group_of(places[0].running().shards.slots(), key.as_bytes())
+    group_for_key(places[0].running_node().shards.slots(), key.as_bytes())
 }
 
 fn leader_of<'p>(places: &'p [TestNode], key: &str) -> &'p RunningNode<'p> {
-    let mut running = places.iter().map(TestNode::running);
-    running.find(|it| it.leads(shard_of(places, key))).unwrap()
+    let mut running = places.iter().map(TestNode::running_node);
+    running.find(|it| it.is_leader_of(shard_of(places, key))).unwrap()
 }
 
 fn wait(places: &[TestNode], seconds: u64) {
-    places[0].running().run(tokio::time::sleep(Duration::from_secs(seconds)));
+    places[0].running_node().run(tokio::time::sleep(Duration::from_secs(seconds)));
 }
 
 /// Writes a key that expires after `seconds` seconds and returns its deadline.
@@ -78,8 +80,8 @@ fn write_expiring(places: &[TestNode], key: &str, seconds: u64) -> UnixMillis {
     let mut batch = WriteBatch::new();
     batch.set_expiring(key, "v", deadline);
     let group = leader.shards.get(shard_of(places, key)).group().unwrap();
-    leader.run(group.propose(Arc::new(batch), ProposalBasis::Anything)).unwrap();
-    await_replicated(&all(places), key, "v");
+    leader.run(group.propose(Arc::new(batch), ProposalPrecondition::Anything)).unwrap();
+    await_replicated(&node_refs(places), key, "v");
     deadline
 }
 
@@ -90,7 +92,7 @@ fn three_with_deadlines(world: &TestSimulation) -> Vec<TestNode<'_>> {
         write_expiring(&places, key, 3600);
     }
     for place in &places {
-        place.running().store.sweep_expired().unwrap();
+        place.running_node().store.sweep_expired().unwrap();
     }
     wait(&places, 2);
     places
@@ -108,7 +110,12 @@ fn entries_during(places: &[TestNode], work: impl FnOnce()) -> [u64; 3] {
 }
 
 fn mark_of(places: &[TestNode], key: &str) -> UnixMillis {
-    leader_of(places, key).member().clocks.mark(shard_of(places, key)).unwrap().unwrap_or_default()
+    leader_of(places, key)
+        .member()
+        .clocks
+        .read_time_mark(shard_of(places, key))
+        .unwrap()
+        .unwrap_or_default()
 }
 
 /// Counters of the periodic work whose cost is proportional to the number of shards, summed over
@@ -126,12 +133,11 @@ struct Work {
 impl Work {
     fn of(places: &[TestNode]) -> Work {
         let mut work = Work { revisions: 0, last_reports: 0, mark_reads: 0 };
-        for member in places.iter().map(|place| place.running().member()) {
+        for member in places.iter().map(|place| place.running_node().member()) {
             let last_seen = &member.known().last_seen;
             work.revisions += last_seen.revision();
             for (node, heartbeat) in last_seen.heartbeats() {
-                work.last_reports +=
-                    last_seen.reports_heartbeat_number(node, heartbeat.run).unwrap();
+                work.last_reports += last_seen.last_report_sequence(node, heartbeat.run).unwrap();
             }
             work.mark_reads += member.clocks.reads.load(Ordering::Relaxed);
         }
@@ -148,13 +154,13 @@ fn groups_that_wake_without_a_change_cause_no_reports_assessments_or_reads_of_ma
     wait(&places, 6);
     let before = Work::of(&places);
     for _ in 0..100 {
-        for running in places.iter().map(TestNode::running) {
+        for running in places.iter().map(TestNode::running_node) {
             // Wake every Raft group by asking it to campaign. The request has no other effect while
             // the group has a leader.
             running.shards.groups().for_each(|(_, group)| group.campaign().unwrap());
             assert_eq!(running.member().base.node.idle_period(), None);
         }
-        places[0].running().run(tokio::time::sleep(Duration::from_millis(50)));
+        places[0].running_node().run(tokio::time::sleep(Duration::from_millis(50)));
     }
     assert_eq!(Work::of(&places), before);
 }
@@ -167,7 +173,7 @@ fn writes_are_reported_but_do_not_make_the_meta_leader_examine_all_shards() {
     wait(&places, 6);
     let before = Work::of(&places);
     for round in 0..5 {
-        write(&all(&places), KEYS[0], &round.to_string());
+        write(&node_refs(&places), KEYS[0], &round.to_string());
         wait(&places, 1);
     }
     let after = Work::of(&places);
@@ -187,7 +193,7 @@ fn only_shards_with_a_near_deadline_or_with_commands_write_time_marks() {
 
     let entries = entries_during(&places, || {
         let deadline = write_expiring(&places, KEYS[0], 5);
-        world.eventually("the key expires", || leader.value(KEYS[0]).is_none().then_some(()));
+        world.eventually("the key expires", || leader.get_value(KEYS[0]).is_none().then_some(()));
         assert!(mark_of(&places, KEYS[0]) >= deadline);
         assert!(leader.store.now().0 <= deadline.0 + 20, "it expires in time");
         wait(&places, 10);
@@ -207,8 +213,8 @@ fn an_idle_leader_without_a_majority_answers_nothing_beyond_its_mark() {
     let mut places = three_with_deadlines(&world);
     let shard = shard_of(&places, KEYS[0]);
     let deadline = write_expiring(&places, KEYS[0], 5);
-    places.retain(|place| place.running().leads(shard));
-    let leader = places[0].running();
+    places.retain(|place| place.running_node().is_leader_of(shard));
+    let leader = places[0].running_node();
     world.eventually("the key expires", || (leader.store.now() >= deadline).then_some(()));
     assert!(!leader.shards.get(shard).is_ready());
 }

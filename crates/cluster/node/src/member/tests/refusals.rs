@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::harness::{DIRECTORY, TestNode, bootstrap_start};
+use super::harness::{DIRECTORY, TestNode, bootstrap_startup_mode};
 use super::world::TestSimulation;
 use crate::files::identity_file::FILE;
 use crate::{NodeError, StartupMode};
@@ -24,7 +24,7 @@ fn a_node_with_keys_or_the_address_of_a_member_is_refused() {
     let world = TestSimulation::new();
     let _entered = world.enter();
     let mut first = TestNode::new(&world);
-    first.start(bootstrap_start()).unwrap();
+    first.start(bootstrap_startup_mode()).unwrap();
 
     let mut full = TestNode::new(&world);
     let store = full.open_store();
@@ -44,7 +44,7 @@ fn an_incomplete_directory_is_refused() {
     let world = TestSimulation::new();
     let _entered = world.enter();
     let mut place = TestNode::new(&world);
-    place.start(bootstrap_start()).unwrap();
+    place.start(bootstrap_startup_mode()).unwrap();
     place.kill();
 
     // An identity file without its store is rejected.
@@ -57,9 +57,11 @@ fn an_incomplete_directory_is_refused() {
     }
     // A store without its identity file is rejected.
     place.disk.delete(&path);
-    for start in
-        [StartupMode::Resume, bootstrap_start(), StartupMode::Join { member: "127.0.0.1:1".into() }]
-    {
+    for start in [
+        StartupMode::Resume,
+        bootstrap_startup_mode(),
+        StartupMode::Join { member: "127.0.0.1:1".into() },
+    ] {
         let why = refused(&mut place, start);
         assert!(why.contains(FILE), "{why}");
     }
@@ -70,21 +72,21 @@ fn other_nodes_refuse_a_copied_directory() {
     let world = TestSimulation::new();
     let _entered = world.enter();
     let mut first = TestNode::new(&world);
-    first.start(bootstrap_start()).unwrap();
+    first.start(bootstrap_startup_mode()).unwrap();
     let mut second = TestNode::new(&world);
     second.join(&first);
     let id = second.id();
     second.kill();
-    let mut twin = second.copy();
+    let mut twin = second.clone_with_new_addresses();
     second.start(StartupMode::Resume).unwrap();
-    let run = second.running().member().base.heartbeats.run;
+    let run = second.running_node().member().base.heartbeats.run;
     world.eventually("the restarted process is accepted", || {
-        let known = first.running().member().known();
+        let known = first.running_node().member().known();
         known.last_seen.heartbeats().any(|(_, heartbeat)| heartbeat.run == run).then_some(())
     });
     // Record the copy's new address in its saved topology, so that it does not try to contact the
     // original node.
-    let topology = first.running().topology();
+    let topology = first.running_node().topology();
     let mut elsewhere = topology.as_ref().clone();
     let client = twin.client.to_string();
     let peer = twin.peer.to_string();
@@ -96,6 +98,6 @@ fn other_nodes_refuse_a_copied_directory() {
     elsewhere.apply(&moved).unwrap();
     crate::files::saved_topology::write(&twin.data_dir(), &elsewhere);
     let why = refused(&mut twin, StartupMode::Resume);
-    assert_eq!(second.running().shutdown_reason(), None);
+    assert_eq!(second.running_node().shutdown_reason(), None);
     assert!(why.contains("another process"), "{why}");
 }

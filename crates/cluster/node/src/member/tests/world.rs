@@ -55,7 +55,7 @@ pub struct TestSimulation {
 
 impl TestSimulation {
     pub fn new() -> TestSimulation {
-        aryavarth_testkit::exit_on_panic_in(|| tokio::task::try_id().is_some());
+        aryavarth_testkit::exit_on_panic_if(|| tokio::task::try_id().is_some());
         let runtime = Builder::new_current_thread().enable_time().start_paused(true).build();
         let runtime = runtime.unwrap();
         let host = runtime.block_on(async { Host::new(0, 100 * TIMEOUT, 1_000_000, PACE) });
@@ -66,7 +66,7 @@ impl TestSimulation {
         runtime.spawn(async move {
             loop {
                 tokio::time::sleep(TICK).await;
-                clocks.lock().iter().for_each(|disk| disk.advance(TICK));
+                clocks.lock().iter().for_each(|disk| disk.advance_clocks(TICK));
             }
         });
         TestSimulation { runtime, host, simulated, disks, last_port: Cell::new(7_000) }
@@ -83,11 +83,11 @@ impl TestSimulation {
     }
 
     pub fn new_disk(&self) -> SimDisk {
-        self.adopt_disk(SimDisk::with_seed(self.host.random()))
+        self.register_disk(SimDisk::with_seed(self.host.random()))
     }
 
     /// Registers a disk with the simulation, so that its clock advances with simulated time.
-    pub fn adopt_disk(&self, disk: SimDisk) -> SimDisk {
+    pub fn register_disk(&self, disk: SimDisk) -> SimDisk {
         let mut disks = self.disks.lock();
         disk.set_wall_clock(disks[0].wall_clock());
         disks.push(disk.clone());
@@ -137,7 +137,7 @@ impl TestSimulation {
 
 #[test]
 fn a_panic_in_a_task_fails_the_test() {
-    aryavarth_testkit::assert_panic_ends_program("a_panic_in_a_task_fails_the_test", || {
+    aryavarth_testkit::assert_panic_exits_process("a_panic_in_a_task_fails_the_test", || {
         let world = TestSimulation::new();
         let _entered = world.enter();
         let host = world.new_host();

@@ -8,16 +8,16 @@ use std::sync::Arc;
 use aryavarth::{KeyspaceNumber, WriteBatch};
 
 use super::Group;
-use super::proposals::{ProposalBasis, append, outcome_channel};
+use super::proposals::{ProposalPrecondition, append, outcome_channel};
 use crate::entry_log::{EntryIndex, Term};
 use crate::error::{Error, Result};
 use crate::split;
 
 /// The watched keys that no proposal has written yet.
 #[derive(Clone, Debug, Default)]
-pub struct UnwrittenKeys(BTreeMap<KeyspaceNumber, BTreeSet<Vec<u8>>>);
+pub struct UnmodifiedWatchedKeys(BTreeMap<KeyspaceNumber, BTreeSet<Vec<u8>>>);
 
-impl UnwrittenKeys {
+impl UnmodifiedWatchedKeys {
     pub fn contains(&self, keyspace: KeyspaceNumber, key: &[u8]) -> bool {
         self.0.get(&keyspace).is_some_and(|keys| keys.contains(key))
     }
@@ -49,8 +49,8 @@ pub struct KeyWatch {
 impl Group {
     /// Starts watching the keys in a batch. Returns `None` if this node is not the leader or the
     /// group already has an active watch.
-    pub fn watch(&self, keys: &WriteBatch) -> Option<KeyWatch> {
-        let mut unwritten = UnwrittenKeys::default();
+    pub fn watch_keys(&self, keys: &WriteBatch) -> Option<KeyWatch> {
+        let mut unwritten = UnmodifiedWatchedKeys::default();
         for operation in keys.operations() {
             unwritten.0.entry(operation.keyspace).or_default().insert(operation.key.to_vec());
         }
@@ -73,7 +73,7 @@ impl KeyWatch {
     ///
     /// # Errors
     /// Fails if another node may have been the leader since the watch started.
-    pub async fn unwritten_keys(&self) -> Result<UnwrittenKeys> {
+    pub async fn unwritten_keys(&self) -> Result<UnmodifiedWatchedKeys> {
         self.group.read_index().await?;
         let state = self.group.0.state();
         let watched = state.watched.clone().filter(|_| state.raft.term() == self.term);
@@ -85,14 +85,18 @@ impl KeyWatch {
     /// # Errors
     /// Returns [`Error::Written`] if any key in `seen` has been written since, in addition to the
     /// errors of an ordinary proposal.
-    pub async fn propose(self, batch: WriteBatch, seen: &UnwrittenKeys) -> Result<EntryIndex> {
+    pub async fn propose(
+        self,
+        batch: WriteBatch,
+        seen: &UnmodifiedWatchedKeys,
+    ) -> Result<EntryIndex> {
         let (done, outcome) = outcome_channel();
         self.group.submit(
             |state| {
-                if state.watched.as_ref().map(UnwrittenKeys::count) != Some(seen.count()) {
+                if state.watched.as_ref().map(UnmodifiedWatchedKeys::count) != Some(seen.count()) {
                     return Err(Error::Written);
                 }
-                append(state, Arc::new(batch), ProposalBasis::Term(self.term))
+                append(state, Arc::new(batch), ProposalPrecondition::Term(self.term))
             },
             done,
         );

@@ -17,7 +17,7 @@ impl Group {
     /// # Errors
     /// Returns [`Error::NotLeader`] if this node is not the leader, [`Error::Change`] if `to` is
     /// not another voter, and [`Error::TransferTimedOut`] if `to` does not take over in time.
-    pub fn transfer(&self, to: NodeId) -> BoxFuture<'_, Result<()>> {
+    pub fn transfer_leadership_to(&self, to: NodeId) -> BoxFuture<'_, Result<()>> {
         Box::pin(self.transfer_leadership(to, OnTransferTimeout::Campaign))
     }
 

@@ -45,14 +45,14 @@ impl Group {
     pub fn set_voters<'a>(&'a self, voters: &'a BTreeSet<NodeId>) -> BoxFuture<'a, Result<()>> {
         Box::pin(async move {
             self.change(MembershipChange::Voters(voters.clone())).await?;
-            self.finish_change().await
+            self.finish_joint_consensus().await
         })
     }
 
     /// Completes a voter change that was left in joint consensus, for example because the previous
     /// leader failed. Until the leader calls this, every entry needs a majority of both the old and
     /// the new voters.
-    pub async fn finish_change(&self) -> Result<()> {
+    pub async fn finish_joint_consensus(&self) -> Result<()> {
         let goal = self.0.state().raft.members().incoming_voters().cloned();
         match goal {
             Some(voters) => self.change(MembershipChange::Voters(voters)).await,

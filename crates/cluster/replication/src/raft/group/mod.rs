@@ -20,14 +20,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::{DiskFullness, SpaceClaim, WriteBatch};
-use aryavarth_base::blocking::in_place;
+use aryavarth_base::blocking::run_blocking_in_place;
 use aryavarth_topology::Backpressure;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
 use crate::entry_log::{EntryId, EntryIndex, ShardId};
 use crate::error::Result;
-use crate::raft::admission::{SMALL_ENTRIES, SpaceReservation, margin, stored_size};
+use crate::raft::admission::{
+    SMALL_ENTRIES_MAX_BYTES, SpaceReservation, disk_space_margin, stored_size,
+};
 use crate::raft::applier;
 use crate::raft::apply_gate::RecordsLock;
 use crate::raft::disk_space::DiskReport;
@@ -37,9 +39,9 @@ use crate::raft::stepping_down::step_down_while_blocked;
 use crate::raft::writer::Writer;
 use crate::runtime::{self, BootInstant};
 use crate::security::identity::NodeId;
-use crate::snapshot::throttle::Urgency;
+use crate::snapshot::throttle::SnapshotUrgency;
 
-pub use self::proposals::ProposalBasis;
+pub use self::proposals::ProposalPrecondition;
 pub use self::reads::ReadPolicy;
 
 /// How long a purge may wait for the disk.
@@ -117,7 +119,7 @@ impl Group {
     ///
     /// A compaction backlog on the leader is reported even if the followers have space, because the
     /// leader's replica would otherwise stop.
-    pub fn fullness(&self) -> DiskFullness {
+    pub fn disk_fullness(&self) -> DiskFullness {
         match self.0.store.fullness() {
             DiskFullness::Backlogged => DiskFullness::Backlogged,
             own => self.fullness_of_voters(own),
@@ -126,13 +128,13 @@ impl Group {
 
     fn fullness_of_voters(&self, own: DiskFullness) -> DiskFullness {
         let own = (self.0.node, own);
-        let since = BootInstant::now() - 2 * self.0.timing.lease();
+        let since = BootInstant::now() - 2 * self.0.timing.lease_duration();
         let state = self.0.state();
-        state.disk_space.fullness(state.raft.members().voter_sets(), own, since)
+        state.disk_space.group_disk_fullness(state.raft.members().voter_sets(), own, since)
     }
 
     /// Reserves disk space for `batch` on the leader, or returns `None` if the batch must be
-    /// rejected. `fullness` is the [state of the disks](Group::fullness) at the time when the
+    /// rejected. `fullness` is the [state of the disks](Group::disk_fullness) at the time when the
     /// batch's commands were accepted. Keep the reservation until the proposal succeeds or fails.
     ///
     /// If compaction must free space on this node first, this blocks for up to two seconds, so the
@@ -142,9 +144,9 @@ impl Group {
         batch: &WriteBatch,
         fullness: DiskFullness,
     ) -> Option<SpaceReservation> {
-        let claim = batch.claim();
-        let (reservation, total) = self.0.admission.reserve_proposal(stored_size(batch));
-        let is_small = total <= SMALL_ENTRIES;
+        let claim = batch.space_claim();
+        let (reservation, total) = self.0.admission.reserve_proposal_space(stored_size(batch));
+        let is_small = total <= SMALL_ENTRIES_MAX_BYTES;
         let own_claim = match claim {
             SpaceClaim::Growth if fullness >= DiskFullness::Tight => return None,
             SpaceClaim::Update if fullness == DiskFullness::Exhausted => return None,
@@ -157,21 +159,29 @@ impl Group {
         if is_small && fullness != DiskFullness::Exhausted {
             return Some(reservation);
         }
-        let needed = total + margin(total);
+        let needed = total + disk_space_margin(total);
         let store = &*self.0.store;
         if !is_small && !self.majority_has_room(claim, needed) {
             return None;
         }
         let fits = needed <= store.room().now(own_claim)
-            || in_place(|| self.0.admission.await_room(store, own_claim, needed));
+            || run_blocking_in_place(|| {
+                self.0.admission.wait_for_disk_space(store, own_claim, needed)
+            });
         fits.then_some(reservation)
     }
 
     fn majority_has_room(&self, claim: SpaceClaim, bytes: u64) -> bool {
-        let own = (self.0.node, DiskReport::of(&*self.0.store));
-        let since = BootInstant::now() - 2 * self.0.timing.lease();
+        let own = (self.0.node, DiskReport::from_store(&*self.0.store));
+        let since = BootInstant::now() - 2 * self.0.timing.lease_duration();
         let state = self.0.state();
-        bytes <= state.disk_space.room(state.raft.members().voter_sets(), own, since, claim)
+        bytes
+            <= state.disk_space.quorum_available_bytes(
+                state.raft.members().voter_sets(),
+                own,
+                since,
+                claim,
+            )
     }
 
     /// Returns whether a majority has enough disk space that the stores
@@ -191,8 +201,8 @@ impl Group {
 
     /// Announces that this node is about to shut down. [Backpressure](Group::backpressure) then
     /// slows writes so that the replicas that must replace it can catch up.
-    pub fn announce_stop(&self) {
-        self.0.state().delays.expect_own_stop();
+    pub fn announce_shutdown(&self) {
+        self.0.state().delays.mark_shutting_down();
     }
 
     /// Returns whether this replica has stopped because a write failed on a full disk.
@@ -207,7 +217,7 @@ impl Group {
 
     /// Returns whether this node is the most recent leader that it knows of, even if it has since
     /// stepped down.
-    pub fn is_last_leader(&self) -> bool {
+    pub fn is_last_known_leader(&self) -> bool {
         let state = self.0.state();
         let leads = state.raft.leader() == Some(self.0.node);
         state.stopped.is_none() && (leads || state.raft.has_resigned())
@@ -232,7 +242,7 @@ impl Group {
 
     /// Returns a channel that reports leadership changes and closes when the group stops. Release
     /// any value borrowed from it before calling another method on the group.
-    pub fn leadership(&self) -> watch::Receiver<Leadership> {
+    pub fn watch_leadership(&self) -> watch::Receiver<Leadership> {
         self.0.leadership.clone()
     }
 
@@ -242,7 +252,7 @@ impl Group {
     }
 
     pub fn status(&self) -> GroupStatus {
-        let snapshots = self.0.transfers.snapshot();
+        let snapshots = self.0.transfers.progress_by_node();
         let state = self.0.state();
         let raft = &state.raft;
         let log = state.raft.log();
@@ -255,8 +265,8 @@ impl Group {
             purged: log.last_purged(),
             config: log.committed_config(),
             changing: raft.has_pending_config() || raft.members().incoming_voters().is_some(),
-            members: status::members(raft, &snapshots, |node| {
-                state.delays.excessive_lag_of(raft, node, self.0.timing)
+            members: status::member_statuses(raft, &snapshots, |node| {
+                state.delays.follower_lag_if_over_limit(raft, node, self.0.timing)
             }),
         }
     }
@@ -306,8 +316,8 @@ impl Group {
     }
 
     /// Returns how urgently this leader currently needs to send snapshots.
-    pub fn snapshot_urgency(&self) -> Urgency {
-        Urgency::for_snapshots_from(&self.0)
+    pub fn snapshot_urgency(&self) -> SnapshotUrgency {
+        SnapshotUrgency::for_leader(&self.0)
     }
 
     /// Purges the applied entries up to `up_to` from this node's log. Followers that still need any

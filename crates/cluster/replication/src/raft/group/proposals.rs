@@ -2,14 +2,14 @@
 //!
 //! A proposal can be bound to a term. This is necessary if it was computed from writes in flight on
 //! that term's leader, because then no later leader may append it, not even the same node in a
-//! later term. Proposals that depend on each other form a [`Chain`], in which the rejection of one
+//! later term. Proposals that depend on each other form a [`ProposalChain`], in which the rejection of one
 //! causes all later ones to be rejected too.
 
 use std::future::Future;
 use std::sync::Arc;
 
 use aryavarth::WriteBatch;
-use aryavarth_topology::Chain;
+use aryavarth_topology::ProposalChain;
 use tokio::sync::oneshot;
 
 use super::Group;
@@ -19,7 +19,7 @@ use crate::raft::state::{ProposalCallback, ReplicaState, STOPPED_EARLY};
 
 /// The state from which a proposal was computed, which determines when it may still be appended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ProposalBasis {
+pub enum ProposalPrecondition {
     /// The proposal is valid under any leader.
     Anything,
     /// The proposal depends on the records that this node has applied as the leader of the given
@@ -27,14 +27,15 @@ pub enum ProposalBasis {
     Term(Term),
     /// The proposal depends on earlier proposals in the same chain, which may not have been applied
     /// yet.
-    Chain(Chain),
+    Chain(ProposalChain),
 }
 
-impl ProposalBasis {
+impl ProposalPrecondition {
     fn term(self) -> Option<Term> {
         match self {
-            ProposalBasis::Anything => None,
-            ProposalBasis::Term(term) | ProposalBasis::Chain(Chain { term, .. }) => Some(term),
+            ProposalPrecondition::Anything => None,
+            ProposalPrecondition::Term(term)
+            | ProposalPrecondition::Chain(ProposalChain { term, .. }) => Some(term),
         }
     }
 }
@@ -45,7 +46,7 @@ impl Group {
     pub fn propose_with_callback(
         &self,
         batch: Arc<WriteBatch>,
-        basis: ProposalBasis,
+        basis: ProposalPrecondition,
         done: impl FnOnce(Result<EntryIndex>) + Send + 'static,
     ) {
         self.submit(|state| append(state, batch, basis), Box::new(done));
@@ -57,7 +58,7 @@ impl Group {
     pub fn propose(
         &self,
         batch: Arc<WriteBatch>,
-        basis: ProposalBasis,
+        basis: ProposalPrecondition,
     ) -> impl Future<Output = Result<EntryIndex>> + Send + 'static + use<> {
         let (done, outcome) = outcome_channel();
         self.submit(|state| append(state, batch, basis), done);
@@ -73,7 +74,7 @@ impl Group {
         let mut done = Some(done);
         let _ = self.0.step(|state| {
             let proposed = append(state);
-            done.take().map(|done| state.await_outcome(proposed, done))
+            done.take().map(|done| state.register_proposal_callback(proposed, done))
         });
         if let Some(done) = done {
             done(Err(Error::Stopped));
@@ -84,9 +85,9 @@ impl Group {
 pub(super) fn append(
     state: &mut ReplicaState,
     batch: Arc<WriteBatch>,
-    basis: ProposalBasis,
+    basis: ProposalPrecondition,
 ) -> Result<EntryId> {
-    let chain = if let ProposalBasis::Chain(chain) = basis { Some(chain) } else { None };
+    let chain = if let ProposalPrecondition::Chain(chain) = basis { Some(chain) } else { None };
     let is_outdated = basis.term().is_some_and(|term| term != state.raft.term())
         || (chain.is_some() && chain == state.broken_chain);
     if let Some(watched) = &mut state.watched {

@@ -53,7 +53,7 @@ impl Group {
                 return Ok(());
             }
             let index = self.read_index().await?;
-            self.wait_applied(index, 2 * self.0.timing.lease()).await
+            self.wait_applied(index, 2 * self.0.timing.lease_duration()).await
         })
     }
 
@@ -65,7 +65,8 @@ impl Group {
     /// majority does not respond in time.
     pub fn read_index(&self) -> BoxFuture<'_, Result<EntryIndex>> {
         Box::pin(async move {
-            let confirmed = tokio::time::timeout(2 * self.0.timing.lease(), self.confirm_read());
+            let confirmed =
+                tokio::time::timeout(2 * self.0.timing.lease_duration(), self.confirm_read());
             confirmed.await.unwrap_or(Err(Error::Timeout))
         })
     }
@@ -75,7 +76,8 @@ impl Group {
         let can_begin = |raft: &Raft| raft.is_ready() || raft.role() != Role::Leader;
         self.0.wait(|raft| can_begin(raft).then_some(())).await?;
         let read = self.0.step(|state| state.raft.begin_read())?.ok_or_else(not_leader)?;
-        let outcome = |raft: &Raft| Some(raft.is_confirmed(read)).filter(|it| *it != Ok(false));
+        let outcome =
+            |raft: &Raft| Some(raft.is_read_confirmed(read)).filter(|it| *it != Ok(false));
         self.0.wait(outcome).await?.map_err(|_| not_leader())?;
         Ok(read.index)
     }

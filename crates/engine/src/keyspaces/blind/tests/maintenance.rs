@@ -30,7 +30,7 @@ fn with_long_segment() -> (SimDisk, KvStore) {
     store.set("last", vec![0; 100_000]).unwrap();
     (0..900_u16).for_each(|key| store.set(key.to_be_bytes(), [1; 3000]).unwrap());
     store.set("last", "old").unwrap();
-    store.core().log_end.lock().retire_active_if_used();
+    store.core().log_end.lock().retire_segment_if_nonempty();
     store.core().syncer.seal_full_segments().unwrap();
     store.checkpoint().unwrap();
     disk.evict_pages();
@@ -43,7 +43,7 @@ fn sets_are_blind_until_a_rewrite_reaches_their_records() {
     let StoreContents { segments, keyspaces, .. } = store.contents();
     let first = segments.all().remove(0);
     let rewriting = RewriteGuard::begin(segments, keyspaces, &first).unwrap();
-    let needs_disk = |key: u16| store.reader().would_set_wait_for_disk(&key.to_be_bytes());
+    let needs_disk = |key: u16| store.reader().write_requires_disk_read(&key.to_be_bytes());
     disk.evict_pages();
     assert_eq!([0, 450, 899].map(needs_disk), [true, false, false]);
     store.set("last", "new").unwrap();
@@ -113,7 +113,8 @@ fn a_store_with_background_work_verifies_after_it_has_opened() {
     let (disk, store) = with_displaced(&a, &b);
     store.checkpoint().unwrap();
     let disk = disk.crashed_image(CrashPlan::KillProcess);
-    let options = options(&disk).colliding_hashes().maintenance(crate::Maintenance::Background);
+    let options =
+        options(&disk).with_colliding_hashes().maintenance(crate::Maintenance::Background);
     let store = KvStore::open_with("/store", options).unwrap();
     assert_eq!((displaced(&store), values(store.iter()).as_str()), (1, "new old"));
     aryavarth_testkit::eventually("the entry is restored", || store.estimated_len() == 2);
@@ -127,7 +128,7 @@ fn a_displaced_key_expires() {
     store.set_with(&a, "old", crate::SetOptions::new().expire_in(Duration::from_secs(1))).unwrap();
     disk.evict_pages();
     store.set(&b, "new").unwrap();
-    disk.advance(Duration::from_secs(2));
+    disk.advance_clocks(Duration::from_secs(2));
     assert_eq!((displaced(&store), value(&store, &a)), (1, None));
     assert_eq!((store.sweep_expired().unwrap(), store.len()), (1, 1));
 }

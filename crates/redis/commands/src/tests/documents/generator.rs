@@ -24,11 +24,11 @@ const STEPS: &[&str] = &[
     "[-9999]",
 ];
 
-pub struct Generator(pub fastrand::Rng);
+pub struct RandomJsonGenerator(pub fastrand::Rng);
 
-impl Generator {
+impl RandomJsonGenerator {
     /// Generates a random JSON value of roughly `length` bytes.
-    pub fn value(&mut self, length: usize) -> String {
+    pub fn random_value(&mut self, length: usize) -> String {
         if length < 12 {
             return self.pick(SCALARS).to_owned();
         }
@@ -44,7 +44,7 @@ impl Generator {
         }
         let children = numbers.into_iter().map(|number| {
             let share = self.0.usize(length / 2..length * 3 / 2) / count;
-            let value = self.value(share);
+            let value = self.random_value(share);
             let odd = if self.0.u8(..20) == 0 { self.pick(LETTERS) } else { "" };
             if kind < 4 { value } else { format!("\"m{number}{odd}\":{value}") }
         });
@@ -54,7 +54,7 @@ impl Generator {
 
     /// Generates a random command for `document`, omitting its first key argument. Any further key
     /// appears as the placeholder `KEY`.
-    pub fn command(&mut self, document: &str) -> Vec<String> {
+    pub fn random_command(&mut self, document: &str) -> Vec<String> {
         let root = parse(document.as_bytes()).unwrap();
         let (path, target) = self.path(&root);
         let forms = match target {
@@ -85,7 +85,7 @@ impl Generator {
 
     fn operand(&mut self) -> String {
         let length = self.pick(&[0, 0, 0, 40, 300, 390, 1500]);
-        self.value(length)
+        self.random_value(length)
     }
 
     fn patch(&mut self, target: &Value) -> String {

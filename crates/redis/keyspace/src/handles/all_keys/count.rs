@@ -27,12 +27,12 @@ pub fn reply_with_key_count(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) -> 
     // Moving to another thread restarts the request. A transaction can be restarted only while it
     // runs as a non-blocking attempt.
     let can_move = cx.mode == CommandMode::Single || cx.access.attempt.is_running();
-    let needs_disk = can_move && keyspace.len_needs_disk();
-    if !cx.sees_uncommitted() && !needs_disk {
+    let needs_disk = can_move && keyspace.len_requires_disk_read();
+    if !cx.sees_uncommitted_writes() && !needs_disk {
         reply.integer(keyspace.len().saturating_sub(own) as i64);
         return Ok(());
     }
-    if cx.spans_several_queues() || needs_disk {
+    if cx.spans_multiple_queues() || needs_disk {
         let view = UncommittedView::capture(cx);
         let keyspace = keyspace.clone();
         return offload(cx, reply, move |data, reply| {
@@ -62,7 +62,7 @@ fn count_shards(cx: &mut Context<'_, '_>, scope: KeyScope, reply: &mut Reply<'_>
         view.await_commit(data)?;
         let now = data.store.now();
         let at_once =
-            if view.has_no_overlay() { scope.count_without_scan(data, &keyspace)? } else { None };
+            if view.is_overlay_empty() { scope.count_without_scan(data, &keyspace)? } else { None };
         let count = match at_once {
             Some(count) => count,
             None => {
@@ -86,7 +86,7 @@ fn count_shards(cx: &mut Context<'_, '_>, scope: KeyScope, reply: &mut Reply<'_>
 /// held until those writes commit.
 pub(super) fn uncommitted_keys(cx: &mut Context<'_, '_>) -> HashSet<Vec<u8>> {
     let mut keys = HashSet::new();
-    cx.for_each_uncommitted(|operation| {
+    cx.for_each_uncommitted_write(|operation| {
         if !keys.contains(operation.key) {
             keys.insert(operation.key.to_vec());
         }
@@ -118,7 +118,7 @@ pub enum CountAccuracy {
 
 /// Returns whether an [estimated](CountAccuracy::Estimated) count may currently miss keys.
 pub fn has_unverified_writes(data: &Data) -> bool {
-    data.databases.all().any(|database| data.databases.keyspace(database).len_needs_disk())
+    data.databases.all().any(|database| data.databases.keyspace(database).len_requires_disk_read())
 }
 
 /// Returns the number of clients' keys in a database. In a cluster, the keys of all replicas on
@@ -159,7 +159,7 @@ pub fn reply_with_keyspace_stats(
     let mut asker = ScanRequester::from_context(cx);
     offload(cx, reply, move |data, reply| {
         view.await_commit(data)?;
-        let now = data.store.clock().free_running_time();
+        let now = data.store.clock().unclamped_now();
         let mut all = Vec::new();
         for database in data.databases.all() {
             asker.keyspace = data.databases.keyspace(database).clone();
@@ -188,7 +188,7 @@ pub fn reply_with_keyspace_stats(
 
 /// Returns whether [`key_counts`] samples keys for their expiration times, which may block on the
 /// disk.
-pub fn samples_deadlines(data: &Data) -> bool {
+pub fn needs_expiry_sampling(data: &Data) -> bool {
     data.store.may_have_expiring_keys()
 }
 
@@ -196,10 +196,10 @@ pub fn samples_deadlines(data: &Data) -> bool {
 /// milliseconds. No counter tracks this, so it samples the first keys in hash order.
 fn expiring(data: &Data, keyspace: &Keyspace, keys: u64) -> (u64, u64) {
     const SAMPLE: usize = 1000;
-    if !samples_deadlines(data) {
+    if !needs_expiry_sampling(data) {
         return (0, 0);
     }
-    let now = data.store.clock().free_running_time();
+    let now = data.store.clock().unclamped_now();
     let mut found = 0_u64;
     let mut total = 0_u64;
     let next = keyspace.scan_deadlines(ScanPosition::START, SAMPLE, |_, deadline| {

@@ -23,7 +23,7 @@ pub fn reply_with_random_key(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) ->
     let scope = cx.key_scope()?;
     // Restarting after a cache miss would pick a different key and miss again, so run the command
     // on another thread.
-    if cx.spans_several_queues() || cx.access.attempt.is_running() {
+    if cx.spans_multiple_queues() || cx.access.attempt.is_running() {
         let view = UncommittedView::capture(cx);
         let asker = ScanRequester::from_context(cx);
         return offload(cx, reply, move |data, reply| {
@@ -41,7 +41,7 @@ pub fn reply_with_random_key(cx: &mut Context<'_, '_>, reply: &mut Reply<'_>) ->
         }
     }
     let mut removed = HashSet::new();
-    if cx.sees_uncommitted() {
+    if cx.sees_uncommitted_writes() {
         for key in uncommitted_keys(cx) {
             if scope.contains(&key) && cx.exists(&key)? {
                 reply.bulk(&key);

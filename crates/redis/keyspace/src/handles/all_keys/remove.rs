@@ -19,7 +19,7 @@ use crate::Data;
 use aryavarth_settings::MAX_CLUSTERED_VALUE;
 use aryavarth_topology::{CHANGES, Database, ELEMENTS};
 
-use super::rewrite::{LedShards, RECORD_OVERHEAD};
+use super::rewrite::{LeaderShards, RECORD_OVERHEAD};
 use super::{ScanRequester, each_entry};
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
@@ -32,16 +32,15 @@ const MAX_BYTES: usize = MAX_CLUSTERED_VALUE as usize;
 const DEADLINE: usize = 8;
 
 /// Removes all keys of `databases` from the shards in `led`. The caller must have locked all keys.
-pub fn remove_all(data: &Data, led: &LedShards, databases: &[Database]) -> CommandResult {
-    remove_from_led_shards(data, led, databases)?
-        .map_or(Ok(()), |corruption| Err(corruption.into()))
+pub fn remove_all(data: &Data, led: &LeaderShards, databases: &[Database]) -> CommandResult {
+    clear_leader_shards(data, led, databases)?.map_or(Ok(()), |corruption| Err(corruption.into()))
 }
 
 /// Removes all keys of `databases` from the shards in `led`. Returns the first corruption error, if
 /// any, because a corrupt record may hide keys.
-pub fn remove_from_led_shards(
+pub fn clear_leader_shards(
     data: &Data,
-    led: &LedShards,
+    led: &LeaderShards,
     databases: &[Database],
 ) -> Result<Option<aryavarth::Error>, CommandError> {
     let write_queues = &data.write_queues;
@@ -77,7 +76,10 @@ fn have_all_keys(data: &Data, databases: &[Database]) -> bool {
 
 /// Removes all keys of `databases` as part of the current transaction. The removals must fit into
 /// its batch and belong to its write queue.
-pub fn remove_in_transaction(cx: &mut Context<'_, '_>, databases: &[Database]) -> CommandResult {
+pub fn remove_all_in_transaction(
+    cx: &mut Context<'_, '_>,
+    databases: &[Database],
+) -> CommandResult {
     if cx.data().write_queues.has_multiple_queues() {
         return Err(CommandError::limit(
             "ERR a transaction removes keys of one shard; use FLUSHALL outside of MULTI",
@@ -87,10 +89,12 @@ pub fn remove_in_transaction(cx: &mut Context<'_, '_>, databases: &[Database]) -
     let mut bytes = gathered as usize + operations * (RECORD_OVERHEAD + DEADLINE);
     let mut found = Vec::new();
     for database in databases {
-        found.push(cx.in_database(*database, |cx| keys_in_transaction(cx, &mut bytes))?);
+        found.push(cx.with_database(*database, |cx| keys_in_transaction(cx, &mut bytes))?);
     }
     for (database, keys) in databases.iter().zip(found) {
-        cx.in_database(*database, |cx| keys.iter().for_each(|key| cx.remove_with_events(key, &[])));
+        cx.with_database(*database, |cx| {
+            keys.iter().for_each(|key| cx.remove_with_events(key, &[]))
+        });
     }
     Ok(())
 }

@@ -10,7 +10,7 @@ use aryavarth_topology::{Database, ShardId, ShardSlots};
 
 use crate::RequestOrigin;
 use crate::error::{CommandError, CommandResult};
-use crate::handles::copies::LONG_WRITE;
+use crate::handles::copies::LARGE_WRITE_BYTES;
 use crate::scope::KeyScope;
 
 /// On a nearly full disk, one batch uses at most `1 / RESERVED_PART` of the reserved space.
@@ -30,14 +30,14 @@ const LOST: CommandError = CommandError::text("TRYAGAIN Leadership changed; some
 
 /// The shards that this node leads, with their terms. The holder must have locked all keys.
 #[derive(PartialEq, Eq)]
-pub struct LedShards {
+pub struct LeaderShards {
     scope: KeyScope,
     /// The Raft term of each shard that this node leads. Empty on a standalone server.
     terms: BTreeMap<ShardId, Term>,
 }
 
-/// Returns every shard in the `id:first-last` format that [`LedShards::requiring`] expects.
-pub fn all_shards(data: &Data) -> Vec<Vec<u8>> {
+/// Returns every shard in the `id:first-last` format that [`LeaderShards::capture_with_required_shards`] expects.
+pub fn all_shard_descriptors(data: &Data) -> Vec<Vec<u8>> {
     shard_slots(data).map(|shard| shard.to_string().into_bytes()).collect()
 }
 
@@ -46,18 +46,18 @@ fn shard_slots(data: &Data) -> impl Iterator<Item = ShardSlots> + use<> {
     map.into_iter().flat_map(ShardSlots::all)
 }
 
-impl LedShards {
+impl LeaderShards {
     /// Captures the shards that this node currently leads.
     ///
     /// # Errors
     /// Fails if one of them is not writable right now.
-    pub fn current(data: &Data) -> Result<LedShards, CommandError> {
-        let scope = KeyScope::led_shards(data);
+    pub fn capture(data: &Data) -> Result<LeaderShards, CommandError> {
+        let scope = KeyScope::leader_shards(data);
         let term = |it: ShardSlots| Some((it.shard, data.cluster.as_ref()?.leased_term(it.shard)?));
         let terms = shard_slots(data).filter_map(term).collect();
-        match KeyScope::leads_unavailable_shard(data) || KeyScope::led_shards(data) != scope {
+        match KeyScope::leads_unavailable_shard(data) || KeyScope::leader_shards(data) != scope {
             true => Err(LOST),
-            false => Ok(LedShards { scope, terms }),
+            false => Ok(LeaderShards { scope, terms }),
         }
     }
 
@@ -65,9 +65,12 @@ impl LedShards {
     /// given as `id:first-last`.
     ///
     /// # Errors
-    /// Fails like [`current`](LedShards::current), or if this node does not lead all of `shards`.
-    pub fn requiring(data: &Data, shards: &[Vec<u8>]) -> Result<LedShards, CommandError> {
-        let led = LedShards::current(data)?;
+    /// Fails like [`capture`](LeaderShards::capture), or if this node does not lead all of `shards`.
+    pub fn capture_with_required_shards(
+        data: &Data,
+        shards: &[Vec<u8>],
+    ) -> Result<LeaderShards, CommandError> {
+        let led = LeaderShards::capture(data)?;
         let own = shard_slots(data).filter(|it| led.terms.contains_key(&it.shard));
         let own: Vec<Vec<u8>> = own.map(|it| it.to_string().into_bytes()).collect();
         let leads_any = data.cluster.is_none() || !own.is_empty();
@@ -75,7 +78,7 @@ impl LedShards {
     }
 
     /// Returns whether every shard that also appears in `earlier` is still in the same term.
-    pub fn has_same_terms_as(&self, earlier: &LedShards) -> bool {
+    pub fn has_same_terms_as(&self, earlier: &LeaderShards) -> bool {
         self.terms.iter().all(|(shard, term)| earlier.terms.get(shard).is_none_or(|it| it == term))
     }
 
@@ -91,12 +94,12 @@ impl LedShards {
         most: usize,
         write: impl Fn(&Keyspace, &[u8], &mut WriteBatch) -> CommandResult,
     ) -> Result<Option<aryavarth::Error>, CommandError> {
-        let most = most.min(data.memory_for_writes().max(LONG_WRITE));
+        let most = most.min(data.max_queued_write_bytes().max(LARGE_WRITE_BYTES));
         // The change stream needs room for its records in the same batch.
         let divisor = if data.change_stream().is_some() { 4 } else { 1 };
         let batch_limit = || most.min(max_batch_bytes(&data.store)) / divisor;
         let mut limit = batch_limit();
-        let mut charge = data.start_memory_charge(RequestOrigin::Server);
+        let mut charge = data.new_memory_charge(RequestOrigin::Server);
         let mut step = STEP;
         let queues = &data.write_queues;
         let mut batches: Vec<WriteBatch> = queues.queue_ids().map(|_| WriteBatch::new()).collect();
@@ -134,7 +137,7 @@ impl LedShards {
                     }
                     held += bytes;
                     charge.force_charge(bytes * COPIES);
-                    let batch = &mut batches[queues.queue_of(&key).index()];
+                    let batch = &mut batches[queues.queue_for_key(&key).index()];
                     for Operation { keyspace, key, effect } in of_key.operations() {
                         batch.in_keyspace(keyspace).push(key, effect);
                     }
@@ -142,7 +145,7 @@ impl LedShards {
             }
         }
         self.commit(data, &mut batches)?;
-        let now = LedShards::current(data)?;
+        let now = LeaderShards::capture(data)?;
         let has_lasted = self.terms.iter().all(|(shard, term)| now.terms.get(shard) == Some(term));
         let is_same_map = self.scope.has_same_shards(&now.scope);
         if has_lasted && is_same_map { Ok(corruption) } else { Err(LOST) }
@@ -162,7 +165,7 @@ impl LedShards {
             }
             let proposed = state.propose(std::mem::take(batch));
             drop(state);
-            data.await_turn_after(proposed)?;
+            data.await_commit_with_backpressure(proposed)?;
         }
         Ok(())
     }
@@ -180,7 +183,7 @@ fn max_batch_bytes(store: &KvStore) -> usize {
             usize::try_from(space.reserved / RESERVED_PART).unwrap_or(usize::MAX).max(MIN_BYTES)
         }
         // The tombstones of small keys can exceed even an ample amount of free space.
-        _ => usize::try_from(store.room().now(SpaceClaim::Growth) / 2)
+        _ => usize::try_from(store.available_space().now(SpaceClaim::Growth) / 2)
             .unwrap_or(usize::MAX)
             .max(MIN_BYTES),
     }

@@ -6,8 +6,8 @@ use std::ops::ControlFlow;
 
 use crate::Data;
 use aryavarth::{EntryRef, Error, ScanPosition};
-use aryavarth_resp::{CountedItems, Reply};
-use aryavarth_types::glob::{self, Pattern, PatternTooComplex, Prefix};
+use aryavarth_resp::{Reply, ReplyItemBuffer};
+use aryavarth_types::glob::{self, LiteralPrefix, Pattern, PatternTooComplex};
 use aryavarth_types::integer;
 use aryavarth_types::types::ValueType;
 
@@ -35,12 +35,12 @@ pub fn reply_with_matching_keys(
     pattern: &[u8],
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let scope = cx.scope_of_pattern(pattern)?;
-    if let Prefix::Exact(key) = glob::prefix(pattern) {
+    let scope = cx.key_scope_for_pattern(pattern)?;
+    if let LiteralPrefix::Exact(key) = glob::literal_prefix(pattern) {
         // A pattern without wildcards needs only a single lookup instead of a full scan.
-        cx.switch_to_queue_of(key);
+        cx.switch_to_key_queue(key);
         let found = scope.contains(key) && cx.exists(key)?;
-        reply.array(usize::from(found));
+        reply.array_header(usize::from(found));
         if found {
             reply.bulk(key);
         }
@@ -53,8 +53,8 @@ pub fn reply_with_matching_keys(
     offload(cx, reply, move |data, reply| {
         view.await_commit(data)?;
         let now = data.store.now();
-        let accept = |key: &[u8]| scope.contains(key) && matches.accept(key);
-        let mut found = CountedItems::new(reply);
+        let accept = |key: &[u8]| scope.contains(key) && matches.matches(key);
+        let mut found = ReplyItemBuffer::new(reply);
         let add = |key: &[u8]| {
             if accept(key) {
                 found.next_item().bulk(key);
@@ -65,7 +65,7 @@ pub fn reply_with_matching_keys(
         let wants_snapshot = asker.mode == CommandMode::Single && asker.hidden_until.is_none();
         let is_complete = wants_snapshot && each_key_of_snapshot(data, &asker, add)?;
         if !is_complete {
-            found = CountedItems::new(reply);
+            found = ReplyItemBuffer::new(reply);
             view.uncommitted_keys(now)
                 .filter(|key| accept(key))
                 .for_each(|key| found.next_item().bulk(key));
@@ -86,8 +86,8 @@ pub fn reply_with_matching_keys(
 fn expect_keys(cx: &mut Context<'_, '_>, matches: &PatternFilter, count: u64) -> CommandResult {
     match cx.mode {
         CommandMode::Single => Ok(()),
-        CommandMode::Transaction if matches.is_slow() => cx.work_budget().expect_long_work(),
-        CommandMode::Transaction => cx.work_budget().expect_elements(count),
+        CommandMode::Transaction if matches.is_slow() => cx.work_budget().declare_slow_operation(),
+        CommandMode::Transaction => cx.work_budget().declare_element_reads(count),
     }
 }
 
@@ -97,13 +97,13 @@ pub struct KeyScanRequest {
     pub count: usize,
     pub pattern: Option<Vec<u8>>,
     pub types: TypeFilter,
-    pub on_corruption: OnCorruption,
+    pub on_corruption: CorruptionPolicy,
     /// The value added to the next scan position to form the cursor returned to the client.
     pub cursor_base: u64,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum OnCorruption {
+pub enum CorruptionPolicy {
     /// Skip the corrupt key. An error reply carries no cursor, so it would keep the client from
     /// reaching later keys.
     Skip,
@@ -170,11 +170,12 @@ fn scan_page(
     (asked, matches): (&KeyScanRequest, &PatternFilter),
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let accept =
-        |key: &[u8], found| asked.types.accept(found) && scope.contains(key) && matches.accept(key);
+    let accept = |key: &[u8], found| {
+        asked.types.accept(found) && scope.contains(key) && matches.matches(key)
+    };
     let now = data.store.now();
     let is_first = asked.from == ScanPosition::START;
-    let mut found = CountedItems::new(reply);
+    let mut found = ReplyItemBuffer::new(reply);
     if is_first {
         let shown = view.keys_with_types(now).filter(|(key, found)| accept(key, *found));
         shown.for_each(|(key, _)| found.next_item().bulk(key));
@@ -204,7 +205,8 @@ fn scan_page(
         }
         let scanned = asker.keyspace.scan(position, step, &mut show)?;
         if let Some(error) = scanned.corruption {
-            if asked.on_corruption == OnCorruption::Fail || matches!(error, Error::NotInMemory) {
+            if asked.on_corruption == CorruptionPolicy::Fail || matches!(error, Error::NotInMemory)
+            {
                 return Err(error.into());
             }
             tracing::error!(%error, "SCAN skipped an unreadable key");
@@ -216,7 +218,7 @@ fn scan_page(
             (spare, factor) = (spare - left, factor.saturating_mul(2));
         }
     }
-    reply.array(2);
+    reply.array_header(2);
     let cursor = next.map_or(0, |next| asked.cursor_base + next.number());
     reply.bulk(integer::IntegerText::from_u64(cursor).as_bytes());
     found.write_array(reply);
@@ -233,17 +235,18 @@ impl PatternFilter {
     /// # Errors
     /// Fails if the pattern is too complex.
     pub fn new(pattern: Option<&[u8]>) -> Result<PatternFilter, PatternTooComplex> {
-        let pattern = pattern.filter(|pattern| glob::prefix(pattern) != Prefix::Every);
+        let pattern =
+            pattern.filter(|pattern| glob::literal_prefix(pattern) != LiteralPrefix::Every);
         pattern.map(Pattern::new_checked).transpose().map(PatternFilter)
     }
 
     /// Returns whether matching the pattern against long names could take too long for a worker
     /// thread.
     pub fn is_slow(&self) -> bool {
-        self.0.as_ref().is_some_and(Pattern::is_slow)
+        self.0.as_ref().is_some_and(Pattern::is_expensive_to_match)
     }
 
-    pub fn accept(&self, key: &[u8]) -> bool {
+    pub fn matches(&self, key: &[u8]) -> bool {
         self.0.as_ref().is_none_or(|pattern| pattern.matches(key))
     }
 }

@@ -6,7 +6,7 @@
 use std::ops::ControlFlow;
 
 use crate::Data;
-use aryavarth_resp::{CountedItems, Reply};
+use aryavarth_resp::{Reply, ReplyItemBuffer};
 use aryavarth_topology::Slot;
 
 use super::{ScanRequester, each_entry};
@@ -41,7 +41,7 @@ pub fn reply_with_slot_keys(
 ) -> CommandResult {
     let asker = ScanRequester::from_context(cx);
     cx.offload(reply, move |data, reply| {
-        let mut keys = CountedItems::new(reply);
+        let mut keys = ReplyItemBuffer::new(reply);
         each_key(data, &asker, slot, |key| {
             if keys.count() < most {
                 keys.next_item().bulk(key);

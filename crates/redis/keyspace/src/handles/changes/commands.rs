@@ -1,7 +1,7 @@
 //! Builds the canonical Redis command for each kind of change to a key. [Streams](super::stream)
 //! are handled separately.
 
-use aryavarth::{Effect, KvStore, UnixMillis};
+use aryavarth::{KvStore, UnixMillis, WriteEffect};
 use aryavarth_resp::{Command, cmd};
 use aryavarth_topology::Database;
 use aryavarth_types::hash::Field;
@@ -95,11 +95,11 @@ impl ChangeDescription<'_> {
 
     /// Describes overwriting the key with a packed value, discarding any commands added so far. The
     /// effect's `expires_at` is the key's own deadline.
-    pub(super) fn replace(&mut self, packed: Effect<'_>) {
-        let Effect::Set { value, tag, expires_at } = packed else { return self.abandon() };
+    pub(super) fn replace(&mut self, packed: WriteEffect<'_>) {
+        let WriteEffect::Set { value, tag, expires_at } = packed else { return self.abandon() };
         // If all fields of a hash expire, the key's deadline is stored inside the record's value.
-        let record = types::expiring_hash_record(tag, value, expires_at);
-        let record = record.as_ref().map_or(packed, |(value, end)| Effect::Set {
+        let record = types::encode_expiring_hash(tag, value, expires_at);
+        let record = record.as_ref().map_or(packed, |(value, end)| WriteEffect::Set {
             value,
             tag,
             expires_at: Some(*end),
@@ -108,10 +108,10 @@ impl ChangeDescription<'_> {
     }
 
     /// Like [`replace`](ChangeDescription::replace), but takes the record exactly as it is stored.
-    pub(super) fn replace_record(&mut self, record: Effect<'_>) {
+    pub(super) fn replace_record(&mut self, record: WriteEffect<'_>) {
         // Charge twice: once for the commands, which are not allocated yet, and once for their
         // later copy.
-        let fits = (self.charge)(2 * records::repeated_key_bytes(self.store, self.key, record));
+        let fits = (self.charge)(2 * records::repeated_key_overhead(self.store, self.key, record));
         self.commands =
             fits.then(|| records::overwrite_commands(self.store, self.key, record)).flatten();
     }

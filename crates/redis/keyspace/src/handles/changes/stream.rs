@@ -135,7 +135,7 @@ impl ChangeDescription<'_> {
         for consumer in new
             .consumers
             .iter()
-            .filter(|it| !it.holds_released_entries() && old.find_consumer(&it.name).is_err())
+            .filter(|it| !it.holds_nacked_entries() && old.find_consumer(&it.name).is_err())
         {
             self.add(self.begin_group("CREATECONSUMER", name).arg(&consumer.name));
         }

@@ -5,8 +5,8 @@ use std::rc::Rc;
 
 use aryavarth_types::elements::{CollectionId, CollectionPart, PrimaryPartRange};
 use aryavarth_types::json::tree::{
-    DocumentAssembler, DocumentTotals, JsonNodeSink, JsonNodeSource, JsonWorkMeter, MalformedNode,
-    NodeNumber,
+    DocumentAssembler, DocumentCounters, JsonNodeSink, JsonNodeSource, JsonWorkMeter,
+    MalformedNode, NodeNumber,
 };
 use aryavarth_types::list::ListEnd;
 
@@ -60,13 +60,13 @@ impl LoadedJsonNodes {
     }
 
     /// Returns the number of changed nodes and their total size in bytes.
-    pub fn changed_count_and_bytes(&self) -> (usize, usize) {
+    pub fn changed_node_count_and_size(&self) -> (usize, usize) {
         let lengths =
             self.changed().map(|(_, it)| it.current.as_ref().map_or(0, |node| node.len()));
         lengths.fold((0, 0), |(count, bytes), length| (count + 1, bytes + length))
     }
 
-    pub fn stage(&self, cx: &mut Context<'_, '_>) -> CommandResult {
+    pub fn stage_changes(&self, cx: &mut Context<'_, '_>) -> CommandResult {
         let mut elements = Elements::open_parts(cx, self.id, NODES);
         self.changed().try_for_each(|(number, it)| match (&it.stored, &it.current) {
             (None, Some(node)) => elements.add(CollectionPart::Nodes, &number.key_suffix(), node),
@@ -90,7 +90,7 @@ impl JsonWorkMeter for DocumentNodes<'_, '_, '_> {
         self.open.work += WORK_OF_LOOKUP + bytes;
         if self.open.work > SHORT_WORK {
             self.open.work = 0;
-            self.cx.work_budget().expect_long_work()?;
+            self.cx.work_budget().declare_slow_operation()?;
         }
         self.cx.reserve_memory(bytes)
     }
@@ -103,7 +103,7 @@ impl JsonNodeSource for DocumentNodes<'_, '_, '_> {
         let node = match self.open.versions.get(&number) {
             Some(versions) => versions.current.clone(),
             None => {
-                self.cx.work_budget().count_element()?;
+                self.cx.work_budget().record_element_read()?;
                 let mut elements = Elements::open_parts(self.cx, self.open.id, NODES);
                 let key = elements.key(CollectionPart::Nodes, &number.key_suffix());
                 let node = elements.read(&key, |node| Rc::<[u8]>::from(node))?;
@@ -130,18 +130,22 @@ impl JsonNodeSink for DocumentNodes<'_, '_, '_> {
 pub(in crate::handles) fn assemble_text(
     cx: &mut Context<'_, '_>,
     id: CollectionId,
-    totals: DocumentTotals,
+    totals: DocumentCounters,
 ) -> Result<Vec<u8>, CommandError> {
-    cx.work_budget().expect_bytes(totals.length)?;
+    cx.work_budget().declare_bytes_to_copy(totals.length)?;
     cx.reserve_memory(DocumentAssembler::required_memory(totals))?;
     let mut gathered = DocumentAssembler::new(totals);
     let mut elements = Elements::open_parts(cx, id, NODES);
-    let walk =
-        elements.walk(CollectionPart::Nodes, &[], Some(NodeNumber::END_OF_TEXT), ListEnd::Left);
+    let walk = elements.range_cursor(
+        CollectionPart::Nodes,
+        &[],
+        Some(NodeNumber::END_OF_TEXT),
+        ListEnd::Left,
+    );
     let mut walk = walk.with_size_hint(2 + totals.length / TEXT_OF_NODE);
     while let Some(node) = walk.next(&mut elements)? {
         gathered.add(node);
     }
     cx.reserve_memory(totals.length)?;
-    Ok(gathered.text()?)
+    Ok(gathered.assemble_json()?)
 }

@@ -39,7 +39,7 @@ impl Elements<'_, '_, '_> {
             .count(first.as_slice().min(&last)..first.as_slice().max(&last));
         let records = records.map_err(|error| self.cx.report_read_error(error))? as usize;
         let bytes = (records + 2).min(count) * blocks::block_capacity_for(&first, value);
-        self.cx.work_budget().expect_bytes(bytes)?;
+        self.cx.work_budget().declare_bytes_to_copy(bytes)?;
         // A transaction cannot fall back to rewriting the collection in several batches, so let it
         // attempt the changes anyway.
         Ok(if self.cx.mode == CommandMode::Transaction { 0 } else { bytes })
@@ -66,14 +66,14 @@ impl Elements<'_, '_, '_> {
         suffix: &[u8],
         change: ElementUpdate<'_>,
     ) -> CommandResult {
-        self.cx.work_budget().stay_on_thread();
+        self.cx.work_budget().mark_not_restartable();
         let key = self.id.element_key(part, suffix);
         let stored = self.stored();
-        let (state, edit) = self.cx.access.queue_and_editor(self.cx.call.queue_id);
+        let (state, edit) = self.cx.access.lock_queue_with_editor(self.cx.call.queue_id);
         if let Err(error) = stored.stage(state, (self.id, &key), change, edit) {
             return Err(self.unreadable(error));
         }
-        let batch = state.newest_uncommitted();
+        let batch = state.newest_uncommitted_batch();
         if let Some(summary) = state.summary_mut(self.id) {
             match change {
                 ElementUpdate::Add(..) if part == self.parts.main => summary.count += 1,
@@ -95,10 +95,10 @@ impl Elements<'_, '_, '_> {
             summary.has_expiring |= part == CollectionPart::Expiring;
             summary.batch = batch;
         }
-        batch.inspect(|batch| self.cx.depend_on(*batch));
+        batch.inspect(|batch| self.cx.add_commit_dependency(*batch));
         // The caller checked that the elements fit into the batch, but their rewritten blocks may
         // be larger.
-        if self.cx.limits().has_room(0, 0, 0) {
+        if self.cx.batch_limits().has_room(0, 0, 0) {
             Ok(())
         } else {
             Err(self.abort_command(WRITE_TOO_LARGE))

@@ -1,7 +1,7 @@
 //! Copies every element record of a large collection to a new collection.
 
 use aryavarth::limits::MAX_VALUE_LENGTH;
-use aryavarth_types::blocks::SortedPacker;
+use aryavarth_types::blocks::SortedBlockPacker;
 use aryavarth_types::elements::{CollectionId, CollectionPart};
 use aryavarth_types::list::ListEnd;
 
@@ -15,12 +15,12 @@ impl Elements<'_, '_, '_> {
     fn walk_parts(&mut self) -> Result<ElementCursor, CommandError> {
         let keys = self.id.part_end_key(CollectionPart::Owner)..self.id.collection_end_key();
         let length = self.count((&keys.start, &keys.end))?;
-        self.cx.work_budget().expect_elements(length)?;
+        self.cx.work_budget().declare_element_reads(length)?;
         Ok(ElementCursor::new(keys, ListEnd::Left))
     }
 
     /// Returns the number of elements and the total length of their keys and values in bytes.
-    pub fn count_and_bytes(&mut self) -> Result<(usize, u64), CommandError> {
+    pub fn element_count_and_size(&mut self) -> Result<(usize, u64), CommandError> {
         let mut walk = self.walk_parts()?;
         let mut elements = 0;
         let mut bytes = 0;
@@ -40,25 +40,25 @@ impl Elements<'_, '_, '_> {
         if self.cx.access.attempt.is_running() {
             // Read everything first to trigger any cache misses, because copies proposed in earlier
             // batches cannot be rolled back.
-            self.count_and_bytes()?;
+            self.element_count_and_size()?;
         }
         let mut walk = self.walk_parts()?;
         let mut bytes = 0;
-        self.cx.work_budget().finish_on_thread();
-        let mut packer = SortedPacker::default();
+        self.cx.work_budget().pin_to_current_thread();
+        let mut packer = SortedBlockPacker::default();
         let mut key = Vec::new();
         while let Some(copied) = walk.next_buffered(self)? {
-            let element = copied.with_key(&mut key);
+            let element = copied.assemble_key_and_value(&mut key);
             let arrival = copied.insertion_order();
             bytes += element.key.len() + element.value.len();
             if bytes > MAX_VALUE_LENGTH {
                 return Err(WRITE_TOO_LARGE);
             }
             self.cx.charge_write(bytes)?;
-            self.cx.collections().stage_before_root(|emit| {
-                packer.add(copy.key_for_copied_element(element.key), element.value, arrival, emit)
+            self.cx.collections().stage_new_collection_elements(|emit| {
+                packer.add(copy.rebase_element_key(element.key), element.value, arrival, emit)
             })?;
         }
-        self.cx.collections().stage_before_root(|emit| packer.flush(emit))
+        self.cx.collections().stage_new_collection_elements(|emit| packer.flush(emit))
     }
 }

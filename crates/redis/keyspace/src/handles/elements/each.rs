@@ -7,7 +7,7 @@ use std::ops::Range;
 
 use aryavarth::RangeEnd;
 use aryavarth_types::elements::{
-    CollectionPart, Element, name_from_suffix, position_suffix, split_deadline, suffix,
+    CollectionPart, Element, decode_name_suffix, encode_position_suffix, split_deadline, suffix,
 };
 use aryavarth_types::list::ListEnd;
 
@@ -29,8 +29,8 @@ impl Elements<'_, '_, '_> {
         length: u64,
         mut show: impl FnMut(&[u8], &[u8]),
     ) -> CommandResult {
-        self.cx.work_budget().expect_elements(length)?;
-        let walk = self.walk(self.parts.main, &[], None, ListEnd::Left);
+        self.cx.work_budget().declare_element_reads(length)?;
+        let walk = self.range_cursor(self.parts.main, &[], None, ListEnd::Left);
         let mut walk = walk.with_size_hint(length as usize);
         for _ in 0..length {
             let element = walk.next_buffered(self)?.ok_or(MALFORMED)?;
@@ -46,18 +46,18 @@ impl Elements<'_, '_, '_> {
     /// # Errors
     /// Fails if the store cannot be read. `show` may already have been called for some fields.
     pub fn for_each_expiring_field(&mut self, mut show: impl FnMut(&[u8], &[u8])) -> CommandResult {
-        let length = self.expiring_len()?;
+        let length = self.expiring_field_count()?;
         if length == 0 {
             return Ok(());
         }
-        self.cx.work_budget().expect_elements(length)?;
+        self.cx.work_budget().declare_element_reads(length)?;
         let now = self.cx.now();
-        let walk = self.walk(CollectionPart::Expiring, &[], None, ListEnd::Left);
+        let walk = self.range_cursor(CollectionPart::Expiring, &[], None, ListEnd::Left);
         let mut walk = walk.with_size_hint(length as usize);
         while let Some(field) = walk.next(self)? {
             let (deadline, value) = split_deadline(field.value).ok_or(MALFORMED)?;
             if deadline > now {
-                show(name_from_suffix(field.suffix()), value);
+                show(decode_name_suffix(field.suffix()), value);
             }
         }
         Ok(())
@@ -79,8 +79,8 @@ impl Elements<'_, '_, '_> {
         if places.is_empty() {
             return Ok(());
         }
-        self.cx.work_budget().expect_elements(places.len() as u64)?;
-        let mut walk = self.walk_index_range(part, &places, first)?;
+        self.cx.work_budget().declare_element_reads(places.len() as u64)?;
+        let mut walk = self.index_range_cursor(part, &places, first)?;
         for _ in places {
             show(walk.next_buffered(self)?.ok_or(MALFORMED)?)?;
         }
@@ -92,7 +92,7 @@ impl Elements<'_, '_, '_> {
         let keys = self.id.key_range(self.parts);
         let mut stretch = ElementBuffer::default();
         let wanted = self.stored_len()?.min(MAX_ELEMENTS_ON_WORKER as u64) as usize + 1;
-        self.cx.work_budget().count_elements(wanted)?;
+        self.cx.work_budget().record_element_reads(wanted)?;
         let has_more = self.in_blocks(|it| {
             it.scan((&keys.start, &keys.end), RangeEnd::Start, wanted, &mut stretch)
         })?;
@@ -110,14 +110,14 @@ impl Elements<'_, '_, '_> {
         if places.is_empty() {
             return Ok(Vec::new());
         }
-        self.cx.work_budget().expect_elements(places.len() as u64)?;
-        let mut walk = self.walk_index_range(part, &places, first)?;
+        self.cx.work_budget().declare_element_reads(places.len() as u64)?;
+        let mut walk = self.index_range_cursor(part, &places, first)?;
         places.map(|_| walk.next_owned(self)?.ok_or(MALFORMED)).collect()
     }
 
     /// Iterates over a list or sorted set, starting at the first or last index of `places`.
     /// Starting at either end of the collection needs no rank search.
-    pub fn walk_index_range(
+    pub fn index_range_cursor(
         &mut self,
         part: CollectionPart,
         places: &Range<usize>,
@@ -127,14 +127,14 @@ impl Elements<'_, '_, '_> {
         let mut from = first.to_vec();
         let mut to = behind.map(|behind| behind.to_vec());
         if end == ListEnd::Left && places.start > 0 {
-            from = self.suffix_at(part, places.start)?;
+            from = self.key_suffix_at_rank(part, places.start)?;
         } else if end == ListEnd::Right && places.end < self.len()? as usize {
-            to = Some(self.suffix_at(part, places.end)?);
+            to = Some(self.key_suffix_at_rank(part, places.end)?);
         }
-        Ok(self.walk(part, &from, to.as_deref(), end).with_size_hint(places.len()))
+        Ok(self.range_cursor(part, &from, to.as_deref(), end).with_size_hint(places.len()))
     }
 
-    /// Like [`first_or_last`](Elements::first_or_last), but faster for a list or sorted set,
+    /// Like [`boundary_element`](Elements::boundary_element), but faster for a list or sorted set,
     /// because it does not have to step over recently popped elements.
     pub fn element_at_end(
         &mut self,
@@ -143,7 +143,7 @@ impl Elements<'_, '_, '_> {
     ) -> Result<Option<Element>, CommandError> {
         let (first, behind) = self.limits()?;
         let behind = behind.as_ref().map(<[u8; 8]>::as_slice);
-        self.walk(part, &first, behind, end).first(self)
+        self.range_cursor(part, &first, behind, end).first(self)
     }
 
     /// Returns a half-open range that contains the suffixes of all elements of a list or sorted
@@ -152,11 +152,11 @@ impl Elements<'_, '_, '_> {
         // The cached bounds exclude recently popped elements, which every pop would otherwise have
         // to skip again.
         let (first, last) = self.end_positions()?.unwrap_or((0, u64::MAX));
-        Ok((position_suffix(first), last.checked_add(1).map(position_suffix)))
+        Ok((encode_position_suffix(first), last.checked_add(1).map(encode_position_suffix)))
     }
 
     /// Returns the key suffix of the element at `rank` within `part`.
-    pub fn suffix_at(
+    pub fn key_suffix_at_rank(
         &mut self,
         part: CollectionPart,
         rank: usize,

@@ -12,7 +12,8 @@
 
 use aryavarth::UnixMillis;
 use aryavarth_types::elements::{
-    CollectionPart, Element, ElementRef, name_from_suffix, name_suffix, split_deadline, suffix,
+    CollectionPart, Element, ElementRef, decode_name_suffix, encode_name_suffix, split_deadline,
+    suffix,
 };
 use aryavarth_types::list::ListEnd;
 
@@ -35,8 +36,9 @@ impl Elements<'_, '_, '_> {
             return false;
         }
         let id = self.id;
-        let cached = self.queue().and_then(|state| state.read_summary(id, |it| it.has_expiring));
-        cached.and_then(|(_, batch)| batch).inspect(|batch| self.cx.depend_on(*batch));
+        let cached =
+            self.queue().and_then(|state| state.with_cached_summary(id, |it| it.has_expiring));
+        cached.and_then(|(_, batch)| batch).inspect(|batch| self.cx.add_commit_dependency(*batch));
         cached.is_none_or(|(has_expiring, _)| has_expiring)
     }
 
@@ -54,7 +56,7 @@ impl Elements<'_, '_, '_> {
     }
 
     /// Returns the number of fields whose deadlines are in the future.
-    pub(super) fn expiring_len(&mut self) -> Result<u64, CommandError> {
+    pub(super) fn expiring_field_count(&mut self) -> Result<u64, CommandError> {
         if !self.may_have_expiring() {
             return Ok(0);
         }
@@ -68,16 +70,16 @@ impl Elements<'_, '_, '_> {
             true => self.count_between(CollectionPart::Expiring, &[], None)?,
             false => 0,
         };
-        Ok(self.main_part_len()? + expiring)
+        Ok(self.non_expiring_len()? + expiring)
     }
 
     /// Returns the time at which the last element expires, or `None` if any element has no
     /// deadline.
-    pub fn final_deadline(&mut self) -> Result<Option<UnixMillis>, CommandError> {
-        if !self.can_expire() || self.main_part_len()? > 0 {
+    pub fn latest_expiry(&mut self) -> Result<Option<UnixMillis>, CommandError> {
+        if !self.can_expire() || self.non_expiring_len()? > 0 {
             return Ok(None);
         }
-        let last = self.first_or_last(CollectionPart::Deadlines, ListEnd::Right)?;
+        let last = self.boundary_element(CollectionPart::Deadlines, ListEnd::Right)?;
         Ok(last.and_then(|last| split_deadline(last.suffix()).map(|(deadline, _)| deadline)))
     }
 
@@ -115,9 +117,9 @@ impl Elements<'_, '_, '_> {
         part: CollectionPart,
         request: PageRequest,
     ) -> Result<Vec<Element>, CommandError> {
-        let Some(from) = request.first_suffix() else { return Ok(Vec::new()) };
+        let Some(from) = request.start_key_suffix() else { return Ok(Vec::new()) };
         let expected = request.count.min(MAX_ELEMENTS_ON_WORKER) + 1;
-        let mut walk = self.walk(part, &from, None, ListEnd::Left).with_size_hint(expected);
+        let mut walk = self.range_cursor(part, &from, None, ListEnd::Left).with_size_hint(expected);
         let mut found = Vec::new();
         let mut previous = None;
         let now = self.cx.now();
@@ -127,7 +129,7 @@ impl Elements<'_, '_, '_> {
             {
                 continue;
             }
-            let position = Some(scan_position(name_from_suffix(suffix(element.key))));
+            let position = Some(scan_position(decode_name_suffix(suffix(element.key))));
             found.push(element.to_element());
             if found.len() > request.count && position != previous {
                 break;
@@ -156,10 +158,10 @@ impl Elements<'_, '_, '_> {
     ) -> Result<Vec<Element>, CommandError> {
         let mut found = Vec::new();
         for key in keys {
-            self.cx.work_budget().count_element()?;
-            if (ElementRef { key: &key, value: &[] }).is_in(CollectionPart::Deadlines) {
+            self.cx.work_budget().record_element_read()?;
+            if (ElementRef { key: &key, value: &[] }).belongs_to_part(CollectionPart::Deadlines) {
                 let name = split_deadline(suffix(&key)).map(|(_, name)| name);
-                found.extend(self.find_by_suffix(&name_suffix(name.unwrap_or_default()))?);
+                found.extend(self.find_by_suffix(&encode_name_suffix(name.unwrap_or_default()))?);
             } else {
                 let value = self.value(&key)?;
                 found.extend(value.map(|value| Element { key, value }));
@@ -179,7 +181,7 @@ impl Elements<'_, '_, '_> {
         let changes = self
             .queue()
             .and_then(|it| it.changed_records(id))
-            .map_or(0, |it| it.sample_space() as usize);
+            .map_or(0, |it| it.sample_space_size() as usize);
         for (from, to) in self.live_key_ranges() {
             let length = self.count((&from, &to))?;
             let behind = places.split_off(places.partition_point(|place| *place < length));

@@ -29,7 +29,7 @@ pub fn sample(
     if count >= length {
         return elements.read_all();
     }
-    elements.cx.work_budget().expect_elements(count as u64)?;
+    elements.cx.work_budget().declare_element_reads(count as u64)?;
     let mut random = generator();
     // Beyond half of the collection, most draws would hit elements that were already chosen.
     if count <= length / 2
@@ -60,7 +60,7 @@ fn draw(
         elements.in_blocks(|blocks| {
             let all = ranges
                 .iter()
-                .map(|(from, to)| blocks.sampling_tickets((from, to)))
+                .map(|(from, to)| blocks.sample_space((from, to)))
                 .collect::<Result<Vec<_>, _>>()?;
             let total: u64 = all.iter().map(|lots| lots.count).sum();
             while drawn.len() < wanted && misses < MAX_MISSES {
@@ -68,7 +68,7 @@ fn draw(
                 let lots = all
                     .iter()
                     .find(|it| lot.checked_sub(it.count).map(|rest| lot = rest).is_none());
-                let key = lots.map_or(Ok(None), |lots| blocks.key_for_ticket(lots, lot))?;
+                let key = lots.map_or(Ok(None), |lots| blocks.key_at_sample_index(lots, lot))?;
                 misses = if key.is_some_and(|key| drawn.insert(key)) { 0 } else { misses + 1 };
             }
             Ok(())

@@ -66,7 +66,7 @@ impl ElementCursor {
         elements: &mut Elements<'_, '_, '_>,
     ) -> Result<Option<Element>, CommandError> {
         self.next_buffered(elements)?;
-        Ok(self.stretch.take(self.next - 1))
+        Ok(self.stretch.take_element(self.next - 1))
     }
 
     /// Returns the next element. The reply is held until any uncommitted changes that were read
@@ -77,7 +77,10 @@ impl ElementCursor {
         elements: &mut Elements<'_, '_, '_>,
     ) -> Result<Option<ElementRef<'_>>, CommandError> {
         self.next_buffered(elements)?;
-        Ok(self.stretch.get(self.next - 1).map(|element| element.with_key(&mut self.key)))
+        Ok(self
+            .stretch
+            .get(self.next - 1)
+            .map(|element| element.assemble_key_and_value(&mut self.key)))
     }
 
     /// Like [`next`](ElementCursor::next), but faster because it does not assemble the element's
@@ -98,16 +101,16 @@ impl ElementCursor {
         let ElementCursor { rest, stretch, wanted, .. } = self;
         match (stretch.get(self.next.wrapping_sub(1)), self.end) {
             (Some(last), ListEnd::Left) => {
-                last.with_key(&mut rest.start);
+                last.assemble_key_and_value(&mut rest.start);
                 rest.start.push(0);
             }
-            (Some(last), ListEnd::Right) => _ = last.with_key(&mut rest.end),
+            (Some(last), ListEnd::Right) => _ = last.assemble_key_and_value(&mut rest.end),
             (None, _) => {}
         }
         let from = if self.end == ListEnd::Left { RangeEnd::Start } else { RangeEnd::End };
         let has_more =
             elements.in_blocks(|it| it.scan((&rest.start, &rest.end), from, *wanted, stretch))?;
         (self.next, *wanted) = (0, if has_more { MOST.min(GROWTH * stretch.len()) } else { 0 });
-        elements.cx.work_budget().count_elements(stretch.len().max(1))
+        elements.cx.work_budget().record_element_reads(stretch.len().max(1))
     }
 }

@@ -7,14 +7,14 @@ use aryavarth_types::types::StoredCollection;
 use super::large::LargeList;
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
-use crate::handles::changes::DescribedChange;
-use crate::handles::collections::{FoundCollection, MALFORMED};
+use crate::handles::changes::ChangeCommands;
+use crate::handles::collections::{CollectionLookup, MALFORMED};
 use crate::handles::elements::{CollectionRoot, Elements};
-use crate::handles::remainder::{self, MANY_REMOVALS};
+use crate::handles::remainder::{self, MIN_REMOVALS_FOR_REWRITE};
 use crate::handles::write::Event;
 
 /// The result of looking up a list, which may be missing, small or large.
-pub(super) type FoundList = FoundCollection<StoredCollection<List>>;
+pub(super) type FoundList = CollectionLookup<StoredCollection<List>>;
 
 /// Pushes `items` one by one onto an end of a list, and returns its new length.
 pub(super) fn push(
@@ -25,13 +25,13 @@ pub(super) fn push(
     items: &[&[u8]],
     event: Event,
 ) -> Result<usize, CommandError> {
-    DescribedChange::partial_update(cx, key, |it| it.push(end, items)).write(cx, |cx| {
+    ChangeCommands::partial_update(cx, key, |it| it.push(end, items)).record_writes(cx, |cx| {
         let StoredCollection { mut value, expires_at } = match found {
-            FoundCollection::Missing => StoredCollection::default(),
-            FoundCollection::Small(list) => list,
-            FoundCollection::Large(root) => {
+            CollectionLookup::Missing => StoredCollection::default(),
+            CollectionLookup::Small(list) => list,
+            CollectionLookup::Large(root) => {
                 let bytes = items.iter().map(|item| item.len()).sum::<usize>();
-                cx.limits().check_elements(items.len() + 1, bytes + key.len())?;
+                cx.batch_limits().check_elements(items.len() + 1, bytes + key.len())?;
                 let mut list = LargeList::open(cx, root);
                 list.push(end, items)?;
                 let length = list.len()?;
@@ -56,30 +56,32 @@ pub(super) fn pop(
     if count == 0 {
         return Ok(Vec::new());
     }
-    DescribedChange::partial_update(cx, key, |it| it.pop(end, count)).write(cx, |cx| match found {
-        FoundCollection::Missing => Ok(Vec::new()),
-        FoundCollection::Small(StoredCollection { mut value, expires_at }) => {
-            let items = value.items().iter_from(end).take(count).map(<[u8]>::to_vec).collect();
-            value.trim(end, count);
-            cx.collections().store(key, &value, expires_at, event)?;
-            Ok(items)
-        }
-        FoundCollection::Large(root) => {
-            let items = LargeList::open(cx, root).peek_end(end, count)?;
-            if items.is_empty() {
-                // A large list is normally never empty, but its items may be missing while a backup
-                // is being restored.
-                return Err(MALFORMED);
+    ChangeCommands::partial_update(cx, key, |it| it.pop(end, count)).record_writes(cx, |cx| {
+        match found {
+            CollectionLookup::Missing => Ok(Vec::new()),
+            CollectionLookup::Small(StoredCollection { mut value, expires_at }) => {
+                let items = value.items().iter_from(end).take(count).map(<[u8]>::to_vec).collect();
+                value.trim(end, count);
+                cx.collections().store(key, &value, expires_at, event)?;
+                Ok(items)
             }
-            if cx.limits().has_room_for_elements(items.len() + 2, key.len())?
-                && !should_rewrite_remainder(cx, root, &items)?
-            {
-                LargeList::open(cx, root).remove_from_end(end, &items)?;
-                cx.collections().finish_update::<List>(key, root.id, event)?;
-            } else {
-                rewrite(cx, key, root, event, |list| list.trim(end, count))?;
+            CollectionLookup::Large(root) => {
+                let items = LargeList::open(cx, root).peek_end(end, count)?;
+                if items.is_empty() {
+                    // A large list is normally never empty, but its items may be missing while a backup
+                    // is being restored.
+                    return Err(MALFORMED);
+                }
+                if cx.batch_limits().has_room_for_elements(items.len() + 2, key.len())?
+                    && !should_rewrite_list(cx, root, &items)?
+                {
+                    LargeList::open(cx, root).remove_from_end(end, &items)?;
+                    cx.collections().finish_update::<List>(key, root.id, event)?;
+                } else {
+                    rewrite(cx, key, root, event, |list| list.trim(end, count))?;
+                }
+                Ok(items.into_iter().map(|item| item.value).collect())
             }
-            Ok(items.into_iter().map(|item| item.value).collect())
         }
     })
 }
@@ -91,11 +93,11 @@ pub(super) fn peek_items(
     (end, count): (ListEnd, usize),
 ) -> Result<Vec<Vec<u8>>, CommandError> {
     Ok(match found {
-        FoundCollection::Missing => Vec::new(),
-        FoundCollection::Small(list) => {
+        CollectionLookup::Missing => Vec::new(),
+        CollectionLookup::Small(list) => {
             list.value.items().iter_from(end).take(count).map(<[u8]>::to_vec).collect()
         }
-        FoundCollection::Large(root) => {
+        CollectionLookup::Large(root) => {
             let items = LargeList::open(cx, *root).peek_end(end, count)?;
             items.into_iter().map(|item| item.value).collect()
         }
@@ -104,17 +106,17 @@ pub(super) fn peek_items(
 
 /// Returns whether to rewrite the remaining items of a large list instead of writing tombstones for
 /// `items`. This is done if disk space is low and the rewrite is smaller.
-pub(super) fn should_rewrite_remainder(
+pub(super) fn should_rewrite_list(
     cx: &mut Context<'_, '_>,
     root: CollectionRoot,
     items: &[Element],
 ) -> Result<bool, CommandError> {
-    if items.len() < MANY_REMOVALS || !remainder::is_disk_space_low(cx.data()) {
+    if items.len() < MIN_REMOVALS_FOR_REWRITE || !remainder::is_disk_space_low(cx.data()) {
         return Ok(false);
     }
     let kept = LargeList::open(cx, root).len()?.saturating_sub(items.len());
     let bytes: usize = items.iter().map(|item| item.value.len()).sum();
-    Ok(remainder::is_rewrite_smaller(kept, items.len(), bytes / items.len()))
+    Ok(remainder::is_rewrite_cheaper_than_delete(kept, items.len(), bytes / items.len()))
 }
 
 /// Loads a large list into memory, applies `change`, and stores the result as a new value that
@@ -152,9 +154,10 @@ pub(super) fn trim(
         let middle = kept.start.midpoint(kept.end);
         let sample = LargeList::open(cx, root).items(middle..middle + 1, ListEnd::Left)?;
         let size = sample.first().map_or(0, |item| item.value.len());
-        writes_remainder = remainder::is_rewrite_smaller(kept.len(), front + back, size);
+        writes_remainder =
+            remainder::is_rewrite_cheaper_than_delete(kept.len(), front + back, size);
     }
-    if !writes_remainder && cx.limits().has_room_for_elements(front + back + 2, key.len())? {
+    if !writes_remainder && cx.batch_limits().has_room_for_elements(front + back + 2, key.len())? {
         LargeList::open(cx, root).trim(front, back)?;
         return cx.collections().finish_update::<List>(key, root.id, event);
     }

@@ -11,7 +11,7 @@
 use std::ops::Range;
 
 use aryavarth_types::elements::{
-    CollectionPart, Element, LIST_POSITION_GAP, position_from_suffix, position_suffix,
+    CollectionPart, Element, LIST_POSITION_GAP, decode_position_suffix, encode_position_suffix,
 };
 use aryavarth_types::list::{self, List, ListEnd};
 
@@ -23,8 +23,8 @@ use crate::handles::elements::{CollectionRoot, Elements};
 const NO_POSITION: CommandError =
     CommandError::limit("ERR the list has no room at this end: copy it to another key with COPY");
 
-pub(crate) fn position_of(item: &Element) -> Result<u64, CommandError> {
-    position_from_suffix(item.suffix()).ok_or(MALFORMED)
+pub(crate) fn item_position(item: &Element) -> Result<u64, CommandError> {
+    decode_position_suffix(item.suffix()).ok_or(MALFORMED)
 }
 
 pub(crate) struct LargeList<'e, 'c, 's> {
@@ -37,7 +37,7 @@ impl<'e, 'c, 's> LargeList<'e, 'c, 's> {
     }
 
     pub fn len(&mut self) -> Result<usize, CommandError> {
-        Ok(self.elements.main_part_len()? as usize)
+        Ok(self.elements.non_expiring_len()? as usize)
     }
 
     /// Returns inclusive lower and upper bounds on the positions of all items. The bounds may be
@@ -49,11 +49,11 @@ impl<'e, 'c, 's> LargeList<'e, 'c, 's> {
         // Look up the first and last positions by rank, which avoids copying the items.
         let last = self.len()?.saturating_sub(1);
         let mut at = |rank| {
-            position_from_suffix(&self.elements.suffix_at(CollectionPart::Items, rank)?)
+            decode_position_suffix(&self.elements.key_suffix_at_rank(CollectionPart::Items, rank)?)
                 .ok_or(MALFORMED)
         };
         let ends = (at(0)?, at(last)?);
-        self.elements.cache_ends(Some(ends))?;
+        self.elements.cache_end_positions(Some(ends))?;
         Ok(ends)
     }
 
@@ -70,7 +70,7 @@ impl<'e, 'c, 's> LargeList<'e, 'c, 's> {
             let place = if end == ListEnd::Left { first - number } else { last + number };
             self.elements.add(
                 CollectionPart::Items,
-                &position_suffix(place * LIST_POSITION_GAP),
+                &encode_position_suffix(place * LIST_POSITION_GAP),
                 item,
             )?;
         }
@@ -112,14 +112,14 @@ impl<'e, 'c, 's> LargeList<'e, 'c, 's> {
     /// Removes `items`, which must be the outermost items at the given end.
     pub fn remove_from_end(&mut self, end: ListEnd, items: &[Element]) -> CommandResult {
         let Some(inmost) = items.last() else { return Ok(()) };
-        let inmost = position_of(inmost)?;
+        let inmost = item_position(inmost)?;
         let (first, last) = self.ends()?;
         items
             .iter()
             .try_for_each(|item| self.elements.remove(CollectionPart::Items, item.suffix()))?;
         // Narrow the cached bounds, so that the next search for the outermost item skips the
         // removed ones.
-        self.elements.cache_ends(Some(match end {
+        self.elements.cache_end_positions(Some(match end {
             ListEnd::Left => (inmost.saturating_add(1), last),
             ListEnd::Right => (first, inmost.saturating_sub(1)),
         }))
@@ -152,14 +152,14 @@ impl<'e, 'c, 's> LargeList<'e, 'c, 's> {
     }
 
     /// Returns up to `most` items equal to `item`, searching from the given end.
-    pub fn find_equal(
+    pub fn find_matching_items(
         &mut self,
         item: &[u8],
         end: ListEnd,
         most: usize,
     ) -> Result<Vec<Element>, CommandError> {
         let mut found = Vec::new();
-        let mut walk = self.elements.walk(CollectionPart::Items, &[], None, end);
+        let mut walk = self.elements.range_cursor(CollectionPart::Items, &[], None, end);
         while found.len() < most
             && let Some(other) = walk.next_buffered(&mut self.elements)?
         {
@@ -183,19 +183,21 @@ impl<'e, 'c, 's> LargeList<'e, 'c, 's> {
         side: ListEnd,
         item: &[u8],
     ) -> Result<InsertOutcome, CommandError> {
-        let at = position_of(pivot)?;
+        let at = item_position(pivot)?;
         let towards = if side == ListEnd::Left { ListEnd::Right } else { ListEnd::Left };
-        let place =
-            match (self.elements.neighbor(CollectionPart::Items, pivot.suffix(), towards)?, side) {
-                (Some(other), _) => {
-                    let other = position_of(&other)?;
-                    (at.abs_diff(other) > 1).then(|| at.midpoint(other))
-                }
-                (None, ListEnd::Left) => at.checked_sub(LIST_POSITION_GAP),
-                (None, ListEnd::Right) => at.checked_add(LIST_POSITION_GAP),
-            };
+        let place = match (
+            self.elements.adjacent_element(CollectionPart::Items, pivot.suffix(), towards)?,
+            side,
+        ) {
+            (Some(other), _) => {
+                let other = item_position(&other)?;
+                (at.abs_diff(other) > 1).then(|| at.midpoint(other))
+            }
+            (None, ListEnd::Left) => at.checked_sub(LIST_POSITION_GAP),
+            (None, ListEnd::Right) => at.checked_add(LIST_POSITION_GAP),
+        };
         let Some(place) = place else { return Ok(InsertOutcome::NoRoom) };
-        self.elements.add(CollectionPart::Items, &position_suffix(place), item)?;
+        self.elements.add(CollectionPart::Items, &encode_position_suffix(place), item)?;
         Ok(InsertOutcome::Yes)
     }
 }

@@ -32,14 +32,14 @@ impl ListSearch {
 
     /// Like [`find`](ListSearch::find), but for a large list. Stops reading once it has enough
     /// matches.
-    pub(super) fn find_large(
+    pub(super) fn find_in_large_list(
         &self,
         list: &mut Elements<'_, '_, '_>,
         wanted: &[u8],
     ) -> Result<Vec<usize>, CommandError> {
         let length = list.len()? as usize;
         let mut walk = list
-            .walk(CollectionPart::Items, &[], None, self.from)
+            .range_cursor(CollectionPart::Items, &[], None, self.from)
             .with_size_hint(self.compared.min(FIRST_READ));
         let mut found = Vec::new();
         let mut skipped = 0;

@@ -15,8 +15,8 @@ use super::large::LargeList;
 use super::{popped, pushed};
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
-use crate::handles::changes::DescribedChange;
-use crate::handles::collections::{FoundCollection, MALFORMED};
+use crate::handles::changes::ChangeCommands;
+use crate::handles::collections::{CollectionLookup, MALFORMED};
 
 /// How many items a command moves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,10 +80,10 @@ impl ListTransfer {
         }
         let pushes: Vec<&[u8]> = items.iter().map(Vec::as_slice).collect();
         if source == target {
-            DescribedChange::partial_update(cx, source, |it| {
+            ChangeCommands::partial_update(cx, source, |it| {
                 it.rotate((self.from, self.to), &pushes)
             })
-            .write(cx, |cx| self.rotate(cx, source, (found, length), &pushes))?;
+            .record_writes(cx, |cx| self.rotate(cx, source, (found, length), &pushes))?;
         } else {
             self.exchange(cx, (source, found), target, &pushes)?;
         }
@@ -104,7 +104,7 @@ impl ListTransfer {
         let other = cx.collections().find_decoded::<List>(target)?;
         // Check both writes together, so that either both lists are written or neither is.
         let lengths = [(target, size(&other, items)), (source, size(&found, &[]))];
-        cx.limits().check_all(lengths.into_iter())?;
+        cx.batch_limits().check_writes(lengths.into_iter())?;
         cx.write_atomically(|cx| {
             items::push(cx, target, other, self.to, items, pushed(self.to))?;
             items::pop(cx, source, found, (self.from, items.len()), popped(self.from))
@@ -122,20 +122,20 @@ impl ListTransfer {
     ) -> CommandResult {
         let ListTransfer { from, to, order, .. } = self;
         match found {
-            FoundCollection::Missing => return Ok(()),
-            FoundCollection::Small(StoredCollection { mut value, expires_at }) => {
+            CollectionLookup::Missing => return Ok(()),
+            CollectionLookup::Small(StoredCollection { mut value, expires_at }) => {
                 value.trim(from, items.len());
                 value.push(to, items.iter().copied());
                 cx.collections().store(key, &value, expires_at, pushed(to))?;
             }
-            FoundCollection::Large(root) => {
+            CollectionLookup::Large(root) => {
                 let is_unchanged = match from == to {
                     true => items.len() == 1 || order == TransferOrder::Kept,
                     false => items.len() == length,
                 };
                 if !is_unchanged {
                     let bytes = items.iter().map(|item| item.len()).sum::<usize>();
-                    cx.limits().check_elements(2 * items.len() + 1, key.len() + bytes)?;
+                    cx.batch_limits().check_elements(2 * items.len() + 1, key.len() + bytes)?;
                     LargeList::open(cx, root).rotate((from, to), items)?;
                 }
                 cx.publish_element_change(key, root.id, pushed(to));
@@ -149,9 +149,9 @@ impl ListTransfer {
 /// Returns the number of items in a list.
 fn length(cx: &mut Context<'_, '_>, found: &FoundList) -> Result<usize, CommandError> {
     match found {
-        FoundCollection::Missing => Ok(0),
-        FoundCollection::Small(list) => Ok(list.value.count()),
-        FoundCollection::Large(root) => match LargeList::open(cx, *root).len()? {
+        CollectionLookup::Missing => Ok(0),
+        CollectionLookup::Small(list) => Ok(list.value.count()),
+        CollectionLookup::Large(root) => match LargeList::open(cx, *root).len()? {
             // A large list's items may be missing while a backup is being restored.
             0 => Err(MALFORMED),
             length => Ok(length),
@@ -163,6 +163,6 @@ fn length(cx: &mut Context<'_, '_>, found: &FoundList) -> Result<usize, CommandE
 fn size(list: &FoundList, items: &[&[u8]]) -> usize {
     /// Maximum size of the length fields stored around an item, in bytes.
     const LENGTHS: usize = 10;
-    let before = if let FoundCollection::Small(list) = list { list.value.stored_len() } else { 0 };
+    let before = if let CollectionLookup::Small(list) = list { list.value.stored_len() } else { 0 };
     before + items.iter().map(|item| item.len() + LENGTHS).sum::<usize>()
 }

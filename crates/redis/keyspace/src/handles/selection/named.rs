@@ -11,33 +11,34 @@
 
 use aryavarth::UnixMillis;
 use aryavarth_types::elements::{
-    CollectionPart, Element, MAX_NAME, name_from_suffix, pack_score, suffix, unpack_score,
+    CollectionPart, Element, MAX_ELEMENT_NAME_LENGTH, decode_name_suffix, pack_score, suffix,
+    unpack_score,
 };
 use aryavarth_types::hash::Hash;
 use aryavarth_types::set::Set;
 use aryavarth_types::sorted_set::{NotANumber, ScoreChangeCounts, SortedSet, ZaddCondition};
 use aryavarth_types::types::{NamedCollection, StoredCollection};
 
-use super::{NeededElements, Selection, Selections};
+use super::{ElementSelector, PartialCollection, PartialCollections};
 use crate::error::{CommandError, CommandResult};
-use crate::handles::changes::DescribedChange;
-use crate::handles::collections::{FoundCollection, MALFORMED};
+use crate::handles::changes::ChangeCommands;
+use crate::handles::collections::{CollectionLookup, MALFORMED};
 use crate::handles::difference::ElementDiff;
 use crate::handles::elements::{CollectionRoot, Elements};
 use crate::handles::write::Event;
 
-/// The elements loaded by [`select_named`](Selections::select_named). Methods must be called only
+/// The elements loaded by [`select_named`](PartialCollections::select_named). Methods must be called only
 /// with names that were selected.
-pub enum NamedElements<C: NamedCollection> {
+pub enum ElementsByName<C: NamedCollection> {
     /// The fast path for a single element of a large collection. It is used only if the element had
     /// no expiration time before the command.
-    One(OneElement<C::Content>),
+    One(SingleElement<C::Content>),
     /// The general case, in which the elements are loaded into an in-memory collection.
-    Selected(Selection<C>),
+    Selected(PartialCollection<C>),
 }
 
 /// An element of a large collection, which may be missing.
-pub struct OneElement<V> {
+pub struct SingleElement<V> {
     root: CollectionRoot,
     /// The element's storage key in the collection's main part.
     key: Vec<u8>,
@@ -50,16 +51,16 @@ pub struct OneElement<V> {
     deadline: Option<UnixMillis>,
 }
 
-impl<V: AsRef<[u8]>> OneElement<V> {
+impl<V: AsRef<[u8]>> SingleElement<V> {
     /// Converts this single-element change into an equivalent selection, ignoring the deadline.
-    fn to_selection<C: NamedCollection>(&self) -> Result<Selection<C>, CommandError> {
+    fn to_selection<C: NamedCollection>(&self) -> Result<PartialCollection<C>, CommandError> {
         let gather = |content: Option<&V>| {
             let content = content.map(|content| content.as_ref().to_vec());
             let element = content.map(|value| Element { key: self.key.clone(), value });
             C::gather(&mut element.into_iter()).ok_or(MALFORMED)
         };
-        let before = Selection::of_large(self.root, gather(self.old.as_ref())?)?;
-        Ok(Selection { value: gather(self.content())?, ..before })
+        let before = PartialCollection::of_large(self.root, gather(self.old.as_ref())?)?;
+        Ok(PartialCollection { value: gather(self.content())?, ..before })
     }
 
     /// Returns the element's current content, or `None` if it does not exist.
@@ -75,12 +76,12 @@ impl<V: AsRef<[u8]>> OneElement<V> {
     }
 }
 
-impl<C: NamedCollection> NamedElements<C> {
+impl<C: NamedCollection> ElementsByName<C> {
     /// Removes the named elements, and returns how many of them existed.
     pub fn remove<'n>(&mut self, names: impl Iterator<Item = &'n [u8]>) -> usize {
         match self {
-            NamedElements::One(element) => names.filter(|_| element.replace(None)).count(),
-            NamedElements::Selected(elements) => {
+            ElementsByName::One(element) => names.filter(|_| element.replace(None)).count(),
+            ElementsByName::Selected(elements) => {
                 let names: Vec<&[u8]> = names.collect();
                 elements.value.remove_named(&names)
             }
@@ -88,22 +89,22 @@ impl<C: NamedCollection> NamedElements<C> {
     }
 }
 
-impl NamedElements<Set> {
+impl ElementsByName<Set> {
     /// Adds `member` to the set, and returns whether it is new.
     pub fn add(&mut self, member: &[u8]) -> bool {
         match self {
-            NamedElements::One(element) => !element.replace(Some([])),
-            NamedElements::Selected(members) => members.value.add(member),
+            ElementsByName::One(element) => !element.replace(Some([])),
+            ElementsByName::Selected(members) => members.value.add(member),
         }
     }
 }
 
-impl NamedElements<Hash> {
+impl ElementsByName<Hash> {
     /// Returns the value and expiration time of a field.
     pub fn get(&mut self, name: &[u8]) -> Option<(&[u8], Option<UnixMillis>)> {
         match self {
-            NamedElements::One(field) => field.content().map(|value| (&value[..], field.deadline)),
-            NamedElements::Selected(fields) => {
+            ElementsByName::One(field) => field.content().map(|value| (&value[..], field.deadline)),
+            ElementsByName::Selected(fields) => {
                 fields.value.get(name).map(|field| (field.value, field.deadline))
             }
         }
@@ -113,67 +114,67 @@ impl NamedElements<Hash> {
     /// the field is new.
     pub fn set(&mut self, name: &[u8], value: &[u8], deadline: Option<UnixMillis>) -> bool {
         match self {
-            NamedElements::One(field) => {
+            ElementsByName::One(field) => {
                 field.deadline = deadline;
                 !field.replace(Some(value.to_vec()))
             }
-            NamedElements::Selected(fields) => fields.value.set(name, value, deadline),
+            ElementsByName::Selected(fields) => fields.value.set(name, value, deadline),
         }
     }
 
     /// Changes the deadline of a field, if there is such a field.
     pub fn set_deadline(&mut self, name: &[u8], deadline: Option<UnixMillis>) {
         match self {
-            NamedElements::One(field) => field.deadline = deadline,
-            NamedElements::Selected(fields) => fields.value.set_deadline(name, deadline),
+            ElementsByName::One(field) => field.deadline = deadline,
+            ElementsByName::Selected(fields) => fields.value.set_deadline(name, deadline),
         }
     }
 
     /// Converts `One` into `Selected` if the field has been given a deadline, because expiring
     /// fields are stored in different records.
     #[inline]
-    pub(in crate::handles) fn select_if_expiring(&mut self) -> CommandResult {
-        if let NamedElements::One(field) = self
+    pub(in crate::handles) fn convert_to_selection_if_expiring(&mut self) -> CommandResult {
+        if let ElementsByName::One(field) = self
             && field.deadline.is_some()
         {
             let mut fields = field.to_selection::<Hash>()?;
-            fields.value.set_deadline(name_from_suffix(suffix(&field.key)), field.deadline);
-            *self = NamedElements::Selected(fields);
+            fields.value.set_deadline(decode_name_suffix(suffix(&field.key)), field.deadline);
+            *self = ElementsByName::Selected(fields);
         }
         Ok(())
     }
 
     pub(in crate::handles) fn key_deadline(&self) -> Option<UnixMillis> {
         match self {
-            NamedElements::One(field) => field.root.expires_at,
-            NamedElements::Selected(fields) => fields.expires_at,
+            ElementsByName::One(field) => field.root.expires_at,
+            ElementsByName::Selected(fields) => fields.expires_at,
         }
     }
 
-    /// Returns the names of the fields that [`remove_expired`](NamedElements::remove_expired) would
+    /// Returns the names of the fields that [`remove_expired`](ElementsByName::remove_expired) would
     /// remove.
     pub(in crate::handles) fn expired_field_names(&self, now: UnixMillis) -> Vec<Vec<u8>> {
-        let NamedElements::Selected(fields) = self else { return Vec::new() };
+        let ElementsByName::Selected(fields) = self else { return Vec::new() };
         let expired = fields.value.fields().filter(|it| it.deadline.is_some_and(|at| at <= now));
         expired.map(|field| field.name.to_vec()).collect()
     }
 
     pub(in crate::handles) fn remove_expired(&mut self, now: UnixMillis) {
-        if let NamedElements::Selected(fields) = self {
+        if let ElementsByName::Selected(fields) = self {
             fields.value.remove_expired(now);
         }
     }
 }
 
-impl NamedElements<SortedSet> {
+impl ElementsByName<SortedSet> {
     /// Returns each of `members` that exists, together with its score.
     pub fn scores<'m>(&self, members: &[&'m [u8]]) -> Vec<(&'m [u8], f64)> {
         match self {
-            NamedElements::One(element) => {
+            ElementsByName::One(element) => {
                 let score = element.content().map(|score| unpack_score(*score));
                 members.iter().copied().zip(score).collect()
             }
-            NamedElements::Selected(Selection { value, .. }) => {
+            ElementsByName::Selected(PartialCollection { value, .. }) => {
                 let places = members.iter().zip(value.find_ranks(members));
                 places.filter_map(|(name, place)| Some((*name, value.score_at(place?)))).collect()
             }
@@ -183,8 +184,8 @@ impl NamedElements<SortedSet> {
     /// Adds members or updates their scores, like [`SortedSet::add`].
     pub fn add(&mut self, pairs: &[(&[u8], f64)], condition: ZaddCondition) -> ScoreChangeCounts {
         let member = match self {
-            NamedElements::One(member) => member,
-            NamedElements::Selected(members) => return members.value.add(pairs, condition),
+            ElementsByName::One(member) => member,
+            ElementsByName::Selected(members) => return members.value.add(pairs, condition),
         };
         let mut changes = ScoreChangeCounts::default();
         for (_, score) in pairs {
@@ -209,8 +210,8 @@ impl NamedElements<SortedSet> {
         condition: ZaddCondition,
     ) -> Result<Option<(f64, ScoreChangeCounts)>, NotANumber> {
         let old = match self {
-            NamedElements::One(element) => element.content().map(|score| unpack_score(*score)),
-            NamedElements::Selected(members) => {
+            ElementsByName::One(element) => element.content().map(|score| unpack_score(*score)),
+            ElementsByName::Selected(members) => {
                 return members.value.increment(member, by, condition);
             }
         };
@@ -219,27 +220,29 @@ impl NamedElements<SortedSet> {
     }
 }
 
-impl Selections<'_, '_, '_> {
+impl PartialCollections<'_, '_, '_> {
     /// Loads the named elements of the collection at `key` for modification.
     pub(in crate::handles) fn select_named<'n, C: NamedCollection>(
         &mut self,
         key: &[u8],
         mut names: impl ExactSizeIterator<Item = &'n [u8]>,
-    ) -> Result<NamedElements<C>, CommandError> {
+    ) -> Result<ElementsByName<C>, CommandError> {
         let root = match self.cx.collections().find_decoded::<C>(key)? {
-            FoundCollection::Missing => return Ok(NamedElements::Selected(Selection::default())),
-            FoundCollection::Small(StoredCollection { value, expires_at }) => {
-                let whole = Selection { value, expires_at, large: None };
-                return Ok(NamedElements::Selected(whole));
+            CollectionLookup::Missing => {
+                return Ok(ElementsByName::Selected(PartialCollection::default()));
             }
-            FoundCollection::Large(root) => root,
+            CollectionLookup::Small(StoredCollection { value, expires_at }) => {
+                let whole = PartialCollection { value, expires_at, large: None };
+                return Ok(ElementsByName::Selected(whole));
+            }
+            CollectionLookup::Large(root) => root,
         };
         let only = if names.len() == 1 { names.next() } else { None };
-        // A name longer than `MAX_NAME` cannot exist in a large collection.
-        let Some(only) = only.filter(|name| name.len() <= MAX_NAME) else {
+        // A name longer than `MAX_ELEMENT_NAME_LENGTH` cannot exist in a large collection.
+        let Some(only) = only.filter(|name| name.len() <= MAX_ELEMENT_NAME_LENGTH) else {
             let names: Vec<&[u8]> = names.collect();
-            let value = self.load_needed(root, NeededElements::Named(&names))?;
-            return Ok(NamedElements::Selected(Selection::of_large(root, value)?));
+            let value = self.load_needed(root, ElementSelector::Named(&names))?;
+            return Ok(ElementsByName::Selected(PartialCollection::of_large(root, value)?));
         };
         let record = root.id.named_element_key(C::MAIN, only);
         let mut elements = Elements::open::<C>(self.cx, root.id);
@@ -248,34 +251,37 @@ impl Selections<'_, '_, '_> {
             && let Some(field) = elements.expiring_field(suffix(&record))?
         {
             let value = C::gather(&mut std::iter::once(field)).ok_or(MALFORMED)?;
-            return Ok(NamedElements::Selected(Selection::of_large(root, value)?));
+            return Ok(ElementsByName::Selected(PartialCollection::of_large(root, value)?));
         }
         let old = old.map(|content| content.ok_or(MALFORMED)).transpose()?;
         let element =
-            OneElement { root, key: record, old, new: None, is_changed: false, deadline: None };
-        Ok(NamedElements::One(element))
+            SingleElement { root, key: record, old, new: None, is_changed: false, deadline: None };
+        Ok(ElementsByName::One(element))
     }
 
-    /// Writes the modified elements and publishes `event`, like [`save`](Selections::save).
+    /// Writes the modified elements and publishes `event`, like [`save`](PartialCollections::save).
     pub(in crate::handles) fn save_named<C: NamedCollection>(
         &mut self,
         key: &[u8],
-        elements: &NamedElements<C>,
-        change: DescribedChange,
+        elements: &ElementsByName<C>,
+        change: ChangeCommands,
         event: Event,
     ) -> CommandResult {
-        change.write(self.cx, |cx| cx.selections().write_named(key, elements, event))
+        change
+            .record_writes(self.cx, |cx| cx.partial_collections().write_named(key, elements, event))
     }
 
     fn write_named<C: NamedCollection>(
         &mut self,
         key: &[u8],
-        elements: &NamedElements<C>,
+        elements: &ElementsByName<C>,
         event: Event,
     ) -> CommandResult {
         let element = match elements {
-            NamedElements::One(element) => element,
-            NamedElements::Selected(elements) => return self.write_selection(key, elements, event),
+            ElementsByName::One(element) => element,
+            ElementsByName::Selected(elements) => {
+                return self.write_selection(key, elements, event);
+            }
         };
         let root = element.root;
         let main_suffix = suffix(&element.key);
@@ -283,7 +289,7 @@ impl Selections<'_, '_, '_> {
         let new: Option<&[u8]> = element.content().map(AsRef::as_ref);
         let suffix_by_content = |content: Option<&[u8]>| {
             let content = C::BY_CONTENT.and(content);
-            content.map(|content| [content, name_from_suffix(main_suffix)].concat())
+            content.map(|content| [content, decode_name_suffix(main_suffix)].concat())
         };
         let old_suffix = suffix_by_content(old);
         let new_suffix = suffix_by_content(new);

@@ -7,7 +7,7 @@
 
 use std::borrow::Cow;
 
-use aryavarth_types::elements::{CollectionId, CollectionPart, score_and_member};
+use aryavarth_types::elements::{CollectionId, CollectionPart, decode_score_suffix};
 use aryavarth_types::geo::Point;
 use aryavarth_types::geo::area::Area;
 use aryavarth_types::list::ListEnd;
@@ -15,10 +15,10 @@ use aryavarth_types::sorted_set::SortedSet;
 
 use crate::Context;
 use crate::error::CommandError;
-use crate::handles::collections::{FoundCollection, MALFORMED};
+use crate::handles::collections::{CollectionLookup, MALFORMED};
 use crate::handles::elements::Elements;
-use crate::handles::ranked::score_suffixes;
-use crate::handles::selection::NeededElements;
+use crate::handles::ranked::score_suffix_range;
+use crate::handles::selection::ElementSelector;
 
 /// A sorted set whose scores encode geographic coordinates.
 pub struct GeoSet {
@@ -38,12 +38,12 @@ impl GeoSet {
         centers: &[&[u8]],
     ) -> Result<Option<GeoSet>, CommandError> {
         Ok(match cx.collections().find_decoded::<SortedSet>(key)? {
-            FoundCollection::Missing => None,
-            FoundCollection::Small(stored) => Some(GeoSet { set: stored.value, large: None }),
-            FoundCollection::Large(root) => {
+            CollectionLookup::Missing => None,
+            CollectionLookup::Small(stored) => Some(GeoSet { set: stored.value, large: None }),
+            CollectionLookup::Large(root) => {
                 let set = cx
-                    .selections()
-                    .load_needed::<SortedSet>(root, NeededElements::Named(centers))?;
+                    .partial_collections()
+                    .load_needed::<SortedSet>(root, ElementSelector::Named(centers))?;
                 Some(GeoSet { set, large: Some(root.id) })
             }
         })
@@ -55,7 +55,7 @@ impl GeoSet {
     }
 
     /// Returns a set that includes all members within `area`, or at least `enough` of them.
-    pub fn members_in(
+    pub fn members_in_area(
         &self,
         cx: &mut Context<'_, '_>,
         area: &Area,
@@ -65,14 +65,14 @@ impl GeoSet {
         let mut elements = Elements::open::<SortedSet>(cx, id);
         let mut found: Vec<(Vec<u8>, f64)> = Vec::new();
         for scores in area.score_ranges() {
-            let Some((from, to)) = score_suffixes(&scores) else { continue };
+            let Some((from, to)) = score_suffix_range(&scores) else { continue };
             let mut walk =
-                elements.walk(CollectionPart::Scores, &from, to.as_deref(), ListEnd::Left);
+                elements.range_cursor(CollectionPart::Scores, &from, to.as_deref(), ListEnd::Left);
             while found.len() < enough
                 && let Some(element) = walk.next(&mut elements)?
             {
-                let (score, member) = score_and_member(element.suffix()).ok_or(MALFORMED)?;
-                if area.distance(Point::from_score(score)).is_some() {
+                let (score, member) = decode_score_suffix(element.suffix()).ok_or(MALFORMED)?;
+                if area.distance_if_inside(Point::from_score(score)).is_some() {
                     found.push((member.to_vec(), score));
                 }
             }

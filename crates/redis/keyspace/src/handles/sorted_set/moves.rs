@@ -8,9 +8,9 @@ use aryavarth_types::sorted_set::{PresenceCondition, SortedSet, ZaddCondition};
 
 use super::{MemberRange, ScoreEnd, ScoredMember, SortedSetHandle};
 use crate::error::{CommandError, CommandResult};
-use crate::handles::changes::DescribedChange;
+use crate::handles::changes::ChangeCommands;
 use crate::handles::ranked::RankLookup;
-use crate::handles::selection::{NeededElements, Selection};
+use crate::handles::selection::{ElementSelector, PartialCollection};
 
 /// Selects the members to move to another sorted set.
 #[derive(Clone, Copy, Debug)]
@@ -54,7 +54,7 @@ impl SortedSetHandle<'_, '_, '_> {
         let is_same = self.key == target;
         // If the source and target are the same key, select nothing and only check its type.
         let places = |set: &mut dyn RankLookup| if is_same { Ok(0..0) } else { places(set) };
-        let (from, places) = self.cx.selections().select_rank_range(self.key, places)?;
+        let (from, places) = self.cx.partial_collections().select_rank_range(self.key, places)?;
         if is_same || from.is_missing() {
             return Ok(Vec::new());
         }
@@ -67,8 +67,8 @@ impl SortedSetHandle<'_, '_, '_> {
         // Open the target even if there are no members to move, so that its type is checked.
         let to = self
             .cx
-            .selections()
-            .select::<SortedSet>(target, NeededElements::Named(&names(&moved)))?;
+            .partial_collections()
+            .select::<SortedSet>(target, ElementSelector::Named(&names(&moved)))?;
         self.write_both(from, (target, to), &moved, end.map_or("zrem", ScoreEnd::event))?;
         Ok(moved)
     }
@@ -79,13 +79,17 @@ impl SortedSetHandle<'_, '_, '_> {
         members: &[&[u8]],
         presence: PresenceCondition,
     ) -> Result<Vec<ScoredMember>, CommandError> {
-        let from =
-            self.cx.selections().select::<SortedSet>(self.key, NeededElements::Named(members))?;
+        let from = self
+            .cx
+            .partial_collections()
+            .select::<SortedSet>(self.key, ElementSelector::Named(members))?;
         if self.key == target || from.is_missing() {
             return Ok(Vec::new());
         }
-        let to =
-            self.cx.selections().select::<SortedSet>(target, NeededElements::Named(members))?;
+        let to = self
+            .cx
+            .partial_collections()
+            .select::<SortedSet>(target, ElementSelector::Named(members))?;
         let mut moved = Vec::new();
         let mut moved_places = HashSet::new();
         let places = from.value.find_ranks(members).into_iter().zip(to.value.find_ranks(members));
@@ -111,8 +115,8 @@ impl SortedSetHandle<'_, '_, '_> {
     /// the keyspace event for this set.
     fn write_both(
         &mut self,
-        mut from: Selection<SortedSet>,
-        (target, mut to): (&[u8], Selection<SortedSet>),
+        mut from: PartialCollection<SortedSet>,
+        (target, mut to): (&[u8], PartialCollection<SortedSet>),
         moved: &[ScoredMember],
         event: &'static str,
     ) -> CommandResult {
@@ -123,18 +127,23 @@ impl SortedSetHandle<'_, '_, '_> {
         let members: Vec<(&[u8], f64)> =
             moved.iter().map(|(member, score)| (member.as_slice(), *score)).collect();
         let changes = to.value.add(&members, ZaddCondition::default());
-        let lengths = [(self.key, from.written_length()), (target, to.written_length())];
-        self.cx.limits().check_all(lengths.into_iter())?;
+        let lengths = [(self.key, from.pending_write_bytes()), (target, to.pending_write_bytes())];
+        self.cx.batch_limits().check_writes(lengths.into_iter())?;
         self.cx.write_atomically(|cx| {
             let change =
-                DescribedChange::partial_update(cx, self.key, |it| it.remove_scores(names(moved)));
-            cx.selections().save(self.key, &from, change, (KeyEvents::SORTED_SET, event))?;
+                ChangeCommands::partial_update(cx, self.key, |it| it.remove_scores(names(moved)));
+            cx.partial_collections().save(
+                self.key,
+                &from,
+                change,
+                (KeyEvents::SORTED_SET, event),
+            )?;
             // The target may already contain all the members with the same scores.
             if changes.total() == 0 {
                 return Ok(());
             }
-            let change = DescribedChange::partial_update(cx, target, |it| it.set_scores(members));
-            cx.selections().save(target, &to, change, (KeyEvents::SORTED_SET, "zadd"))
+            let change = ChangeCommands::partial_update(cx, target, |it| it.set_scores(members));
+            cx.partial_collections().save(target, &to, change, (KeyEvents::SORTED_SET, "zadd"))
         })
     }
 }

@@ -2,27 +2,27 @@
 //!
 //! A large stream stores its entries in small records called pieces. Most `XADD` calls change only
 //! the stream's metadata and its last piece, whose key is cached in the write queue. Writing these
-//! two records directly is faster than using `OpenStream`, which first has to work out what
+//! two records directly is faster than using `StreamEditor`, which first has to work out what
 //! changed.
 
 use aryavarth_settings::KeyEvents;
 use aryavarth_types::elements::{CollectionId, CollectionPart, suffix};
 use aryavarth_types::stream::{
-    Block, BlockSize, DeletionPolicy, ElementKey, RequestedId, Stream, StreamId, TrimOptions,
+    Block, BlockSizeLimits, DeletionPolicy, ElementKey, RequestedId, Stream, StreamId, TrimOptions,
 };
 use aryavarth_write_path::planted;
 
-use super::stored_pieces::{cache_last_piece_id, cached_last_piece_id};
+use super::stored_pieces::{cache_last_chunk_id, cached_last_chunk_id};
 use super::trim::may_trim;
 use crate::Context;
 use crate::error::CommandError;
-use crate::handles::changes::DescribedChange;
+use crate::handles::changes::ChangeCommands;
 use crate::handles::collections::MALFORMED;
 use crate::handles::elements::Elements;
 
 /// What to do if the key does not exist.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OnMissingStream {
+pub enum MissingStreamPolicy {
     Create,
     Leave,
 }
@@ -37,36 +37,36 @@ pub struct NewEntry<'e> {
     /// How to trim the stream after adding the entry.
     pub trim: Option<TrimOptions>,
     pub policy: DeletionPolicy,
-    pub missing: OnMissingStream,
+    pub missing: MissingStreamPolicy,
 }
 
 /// Returns the configured size limits for new stream blocks.
-pub fn block_size(cx: &Context<'_, '_>) -> BlockSize {
+pub fn block_size(cx: &Context<'_, '_>) -> BlockSizeLimits {
     let hot = cx.config().hot_settings();
-    BlockSize { entries: hot.stream_node_max_entries(), bytes: hot.stream_node_max_bytes() }
+    BlockSizeLimits { entries: hot.stream_node_max_entries(), bytes: hot.stream_node_max_bytes() }
 }
 
 /// Returns the stream's last piece (its newest record of entries) if the fast append path applies.
 /// That requires the piece's key to be cached, and adding `entry` to the `count` existing entries
 /// must not trigger trimming.
-pub(super) fn last_piece(
+pub(super) fn last_chunk_for_append(
     cx: &mut Context<'_, '_>,
     collection: CollectionId,
     count: usize,
     entry: &NewEntry<'_>,
 ) -> Result<Option<Block<'static>>, CommandError> {
     let mut elements = Elements::open_stream(cx, collection);
-    let Some(first_id) = cached_last_piece_id(&mut elements) else { return Ok(None) };
+    let Some(first_id) = cached_last_chunk_id(&mut elements) else { return Ok(None) };
     if may_trim(&mut elements, entry.trim, entry.policy, count + 1)? {
         return Ok(None);
     }
     let copy =
         |value: &[u8]| Some(Block::from_element(first_id, value)?.copy_with_spare_capacity());
-    let last = elements.read(&ElementKey::Block(first_id).key_in(collection), copy)?;
+    let last = elements.read(&ElementKey::Block(first_id).full_key(collection), copy)?;
     cx.check_memory().map(|()| last.flatten())
 }
 
-/// Adds an entry to the [`last_piece`] of a stream, or to a new piece after it.
+/// Adds an entry to the [`last_chunk_for_append`] of a stream, or to a new piece after it.
 pub(super) fn append(
     cx: &mut Context<'_, '_>,
     (key, collection): (&[u8], CollectionId),
@@ -79,27 +79,30 @@ pub(super) fn append(
         return Ok(id);
     }
     let stored_id = last.first_id;
-    stream.insert_piece(last);
+    stream.insert_block_piece(last);
     stream.append_with_block_size(block_size(cx), id, entry.fields);
     let state = stream.encode_state();
     let piece = stream.into_last_piece().ok_or(MALFORMED)?;
     let first_id = piece.first_id;
     let value = piece.into_element();
-    let piece_key = ElementKey::Block(first_id).key_in(collection);
-    DescribedChange::partial_update(cx, key, |it| it.add_entry(id, entry.fields)).write(cx, |cx| {
-        // Include the key's length to allow for the stream's metadata records.
-        let bytes = 2 * piece_key.len() + state.len() + value.len() + key.len();
-        cx.limits().check_elements(4, bytes)?;
-        let mut elements = Elements::open_stream(cx, collection);
-        // Write the piece last, so that the next append can overwrite it in the open batch.
-        elements.replace(CollectionPart::Stream, &ElementKey::State.suffix(), &state)?;
-        if first_id == stored_id {
-            elements.replace(CollectionPart::Stream, suffix(&piece_key), &value)?;
-        } else {
-            elements.add(CollectionPart::Stream, suffix(&piece_key), &value)?;
-            cache_last_piece_id(&mut elements, first_id)?;
-        }
-        cx.publish_element_change(key, collection, (KeyEvents::STREAM, "xadd"));
-        Ok(id)
-    })
+    let piece_key = ElementKey::Block(first_id).full_key(collection);
+    ChangeCommands::partial_update(cx, key, |it| it.add_entry(id, entry.fields)).record_writes(
+        cx,
+        |cx| {
+            // Include the key's length to allow for the stream's metadata records.
+            let bytes = 2 * piece_key.len() + state.len() + value.len() + key.len();
+            cx.batch_limits().check_elements(4, bytes)?;
+            let mut elements = Elements::open_stream(cx, collection);
+            // Write the piece last, so that the next append can overwrite it in the open batch.
+            elements.replace(CollectionPart::Stream, &ElementKey::State.key_suffix(), &state)?;
+            if first_id == stored_id {
+                elements.replace(CollectionPart::Stream, suffix(&piece_key), &value)?;
+            } else {
+                elements.add(CollectionPart::Stream, suffix(&piece_key), &value)?;
+                cache_last_chunk_id(&mut elements, first_id)?;
+            }
+            cx.publish_element_change(key, collection, (KeyEvents::STREAM, "xadd"));
+            Ok(id)
+        },
+    )
 }

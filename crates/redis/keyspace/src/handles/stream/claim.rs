@@ -3,12 +3,12 @@
 
 use aryavarth_types::stream::{Entry, Group, Groups, PendingEntry, StreamId};
 
-use super::group::{find_or_add_consumer, no_group_error, record_seen};
-use super::read::charge_pending;
-use super::{ConsumerGroupHandle, NeededStreamPart, OpenStream, PendingRange, is_idle};
+use super::group::{find_or_add_consumer, no_such_key_or_group_error, update_last_seen_time};
+use super::read::reserve_memory_for_pending;
+use super::{ConsumerGroupHandle, PendingRange, StreamEditor, StreamLoadScope, is_idle};
 use crate::error::{CommandError, CommandResult};
 
-/// Number of pending entries that [`ConsumerGroupHandle::claim_from`] checks for each entry that it
+/// Number of pending entries that [`ConsumerGroupHandle::auto_claim`] checks for each entry that it
 /// may return.
 const ATTEMPTS: usize = 10;
 
@@ -62,9 +62,9 @@ impl ConsumerGroupHandle<'_, '_, '_> {
         mut take: impl FnMut(&Entry<'_>, &ClaimOptions),
     ) -> CommandResult {
         let mut claimant =
-            Claimant::open(self, consumer, NeededStreamPart::Pending(self.name, ids))?;
+            Claimant::open(self, consumer, StreamLoadScope::Pending(self.name, ids))?;
         let claim = claim()?;
-        charge_pending(self.cx, ids.len(), self.name, consumer)?;
+        reserve_memory_for_pending(self.cx, ids.len(), self.name, consumer)?;
         claimant.is_changed |= claim.last_id > claimant.group.last_id;
         claimant.group.last_id = claimant.group.last_id.max(claim.last_id);
         for id in ids {
@@ -77,7 +77,7 @@ impl ConsumerGroupHandle<'_, '_, '_> {
     /// Like [`claim`](ConsumerGroupHandle::claim), but claims up to `count` pending entries
     /// starting at `from`. Returns the ID to resume from, or `0-0` at the end, and the pending IDs
     /// whose entries had been deleted.
-    pub fn claim_from(
+    pub fn auto_claim(
         &mut self,
         consumer: &[u8],
         (from, count): (StreamId, usize),
@@ -87,7 +87,7 @@ impl ConsumerGroupHandle<'_, '_, '_> {
         let attempts = count * ATTEMPTS;
         let range = PendingRange { from, count: attempts + 1, ..PendingRange::ALL };
         let mut claimant =
-            Claimant::open(self, consumer, NeededStreamPart::PendingRange(self.name, &range))?;
+            Claimant::open(self, consumer, StreamLoadScope::PendingRange(self.name, &range))?;
         let candidates = claimant.group.pending.range(from..).map(|(id, _)| *id);
         let candidates: Vec<StreamId> = candidates.take(attempts + 1).collect();
         let mut next = StreamId::MIN;
@@ -105,7 +105,7 @@ impl ConsumerGroupHandle<'_, '_, '_> {
                 ClaimOutcome::Unchanged => {}
             }
         }
-        charge_pending(self.cx, claimed, self.name, consumer)?;
+        reserve_memory_for_pending(self.cx, claimed, self.name, consumer)?;
         claimant.save(self)?;
         Ok((next, gone))
     }
@@ -122,7 +122,7 @@ enum ClaimOutcome {
 /// The state of a consumer that is claiming pending entries. Its group is held separately from the
 /// stream's other groups until it is saved.
 struct Claimant {
-    found: OpenStream,
+    found: StreamEditor,
     others: Groups,
     group: Group,
     /// The index of the consumer within its group.
@@ -137,17 +137,17 @@ impl Claimant {
     fn open(
         at: &mut ConsumerGroupHandle<'_, '_, '_>,
         name: &[u8],
-        pending: NeededStreamPart<'_>,
+        pending: StreamLoadScope<'_>,
     ) -> Result<Claimant, CommandError> {
-        let missing = || no_group_error(at.key, at.name);
+        let missing = || no_such_key_or_group_error(at.key, at.name);
         let mut found = at.cx.stream(at.key).open()?.ok_or_else(missing)?;
-        found.load(at.cx, NeededStreamPart::Consumer(at.name, name))?;
+        found.load(at.cx, StreamLoadScope::Consumer(at.name, name))?;
         found.load(at.cx, pending)?;
         let mut others = found.take_groups()?;
         let now = at.cx.ttl_base_time().time;
         let mut group = others.remove(at.name).ok_or_else(missing)?;
         let (consumer, event) = find_or_add_consumer(&mut group, name, now);
-        let is_changed = event.is_some() | record_seen(&mut group, consumer, now);
+        let is_changed = event.is_some() | update_last_seen_time(&mut group, consumer, now);
         Ok(Claimant { found, others, group, consumer, now, is_changed, event })
     }
 
@@ -177,7 +177,7 @@ impl Claimant {
             group.pending.insert(id, PendingEntry { consumer, delivered_at, deliveries: 1 });
         }
         let Some(pending) = group.pending.get_mut(&id) else { return ClaimOutcome::Unchanged };
-        let is_released = group.consumers[pending.consumer].holds_released_entries();
+        let is_released = group.consumers[pending.consumer].holds_nacked_entries();
         if !is_new && !is_released && !is_idle(pending.delivered_at, claim.min_idle, self.now) {
             return ClaimOutcome::Unchanged;
         }

@@ -5,11 +5,11 @@
 
 use aryavarth_types::stream::{Groups, StreamId};
 
-use super::{EntryRange, OpenStream, PendingRange, RequestedEntries};
+use super::{EntryRange, PendingRange, RequestedEntries, StreamEditor};
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
 
-impl OpenStream {
+impl StreamEditor {
     /// Loads up to `count` entries for a consumer, and adds those that are pending to `groups`.
     pub(super) fn load_requested_entries(
         &mut self,
@@ -28,12 +28,12 @@ impl OpenStream {
         if wanted == RequestedEntries::New && last_id >= self.value.last_id {
             return Ok(());
         }
-        self.value.put_groups(std::mem::take(groups));
+        self.value.restore_groups(std::mem::take(groups));
         if wanted == RequestedEntries::New {
             self.load_new(cx, group, from, count)?;
         } else {
             let range = PendingRange { from, count, consumer: Some(consumer), ..PendingRange::ALL };
-            self.load_pending(cx, group, &range)?;
+            self.load_pending_entries(cx, group, &range)?;
         }
         *groups = self.take_groups()?;
         if wanted != RequestedEntries::New
@@ -57,24 +57,26 @@ impl OpenStream {
         // The group's entries-read counter depends on the stream's first entry, unless the group
         // has already read past it.
         if self.value.first().is_none_or(|entry| entry.id >= from) {
-            self.load_first(cx)?;
+            self.load_first_entry(cx)?;
         }
         let ids = self.value.range(from, StreamId::MAX).take(count).map(|entry| entry.id);
         // These entries may already be pending, because `XGROUP SETID` can move the group's last ID
         // backwards.
         match ids.enumerate().last() {
             None => Ok(()),
-            Some((0, only)) => self.load_pending_ids(cx, group, &[only]),
-            Some((_, to)) => {
-                self.load_pending(cx, group, &PendingRange { from, to, ..PendingRange::ALL })
-            }
+            Some((0, only)) => self.load_pending_entries_by_id(cx, group, &[only]),
+            Some((_, to)) => self.load_pending_entries(
+                cx,
+                group,
+                &PendingRange { from, to, ..PendingRange::ALL },
+            ),
         }
     }
 
     /// Loads the entries that a consumer may claim into `groups`. Returns whether this built an
     /// index of the pending entries, in which case the stream should be saved even if nothing is
     /// claimed.
-    pub(super) fn load_claimable(
+    pub(super) fn load_claimable_entries(
         &mut self,
         cx: &mut Context<'_, '_>,
         groups: &mut Groups,
@@ -85,7 +87,7 @@ impl OpenStream {
             return Ok(false);
         }
         self.value.set_groups(groups);
-        self.load_idle_pending(cx, group, range)?;
+        self.load_idle_pending_entries(cx, group, range)?;
         let before = std::mem::replace(groups, self.groups()?);
         let was_ordered = before.get(group).is_some_and(|group| group.is_ordered);
         let Some(group) = groups.get(group) else { return Ok(false) };

@@ -5,9 +5,9 @@ use aryavarth_types::list::ListEnd;
 use aryavarth_types::stream::{Block, ElementKey, StreamId};
 
 use super::stored_pieces::{
-    PIECES_OF_BLOCK, cache_last_piece_id, cached_last_piece_id, for_each_piece,
+    TYPICAL_PIECES_PER_BLOCK, cache_last_chunk_id, cached_last_chunk_id, for_each_chunk,
 };
-use super::{EntryRange, OpenStream};
+use super::{EntryRange, StreamEditor};
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
 use crate::handles::elements::Elements;
@@ -17,18 +17,18 @@ use crate::handles::elements::Elements;
 const ENTRIES_OF_PIECE: usize = 3;
 const MOST_EXPECTED: usize = 64;
 
-impl OpenStream {
-    /// Visits this stream's stored pieces using [`for_each_piece`]. Does nothing if the stream is
+impl StreamEditor {
+    /// Visits this stream's stored pieces using [`for_each_chunk`]. Does nothing if the stream is
     /// small.
-    pub(super) fn for_each_piece(
+    pub(super) fn for_each_chunk(
         &mut self,
         cx: &mut Context<'_, '_>,
         start: (StreamId, ListEnd),
         expected: usize,
-        mut take: impl FnMut(&mut OpenStream, Block<'_>) -> bool,
+        mut take: impl FnMut(&mut StreamEditor, Block<'_>) -> bool,
     ) -> CommandResult {
         let Some(id) = self.id() else { return Ok(()) };
-        for_each_piece(&mut Elements::open_stream(cx, id), start, expected, |piece| {
+        for_each_chunk(&mut Elements::open_stream(cx, id), start, expected, |piece| {
             take(self, piece)
         })
     }
@@ -40,31 +40,31 @@ impl OpenStream {
         first_id: StreamId,
     ) -> Result<Option<&Block<'static>>, CommandError> {
         self.load_element(cx, ElementKey::Block(first_id))?;
-        Ok(self.value.piece_at(first_id).filter(|piece| piece.first_id == first_id))
+        Ok(self.value.find_block_piece(first_id).filter(|piece| piece.first_id == first_id))
     }
 
     /// Loads the last piece that starts at or before `id`.
-    pub(super) fn load_piece_at(
+    pub(super) fn load_chunk_at(
         &mut self,
         cx: &mut Context<'_, '_>,
         id: StreamId,
     ) -> CommandResult {
         let Some(collection) = self.id() else { return Ok(()) };
-        let last = cached_last_piece_id(&mut Elements::open_stream(cx, collection));
+        let last = cached_last_chunk_id(&mut Elements::open_stream(cx, collection));
         if let Some(last) = last.filter(|last| *last <= id)
             && self.load_piece(cx, last)?.is_some()
         {
             return Ok(());
         }
-        self.for_each_piece(cx, (id, ListEnd::Right), 1, |stream, piece| {
-            stream.insert_piece(piece);
+        self.for_each_chunk(cx, (id, ListEnd::Right), 1, |stream, piece| {
+            stream.insert_chunk(piece);
             false
         })
     }
 
     /// Loads the piece that contains the first entry. Must be called before the command deletes any
     /// entries.
-    pub(super) fn load_first(&mut self, cx: &mut Context<'_, '_>) -> CommandResult {
+    pub(super) fn load_first_entry(&mut self, cx: &mut Context<'_, '_>) -> CommandResult {
         let Some(id) = self.id() else { return Ok(()) };
         // Read-only commands skip the cached summary, which is costly to compute and otherwise
         // needed only by writers.
@@ -73,16 +73,16 @@ impl OpenStream {
         }
         let cached = Elements::open_stream(cx, id).summary()?.first_piece;
         if let Some(cached) = cached
-            && self.load_piece(cx, cached)?.is_some_and(|piece| piece.count() > 0)
+            && self.load_piece(cx, cached)?.is_some_and(|piece| piece.live_entry_count() > 0)
         {
             return Ok(());
         }
         let start = cached.and_then(StreamId::next).unwrap_or_default();
         let mut first = None;
-        self.for_each_piece(cx, (start, ListEnd::Left), 1, |stream, piece| {
-            if piece.count() > 0 {
+        self.for_each_chunk(cx, (start, ListEnd::Left), 1, |stream, piece| {
+            if piece.live_entry_count() > 0 {
                 first = Some(piece.first_id);
-                stream.insert_piece(piece);
+                stream.insert_chunk(piece);
             }
             first.is_none()
         })?;
@@ -90,16 +90,16 @@ impl OpenStream {
     }
 
     /// Loads the piece that contains the last entry, and any pieces after it.
-    pub(super) fn load_last(&mut self, cx: &mut Context<'_, '_>) -> CommandResult {
+    pub(super) fn load_last_entry(&mut self, cx: &mut Context<'_, '_>) -> CommandResult {
         let first = EntryRange::starting_at(StreamId::MIN, 1);
         self.load_range(cx, EntryRange { end: ListEnd::Right, ..first })
     }
 
     /// Caches the ID of the stream's last piece after an entry has been added.
-    pub(super) fn cache_last_piece(&self, cx: &mut Context<'_, '_>) -> CommandResult {
-        match (self.id(), self.value.piece_at(StreamId::MAX)) {
+    pub(super) fn cache_last_chunk_id(&self, cx: &mut Context<'_, '_>) -> CommandResult {
+        match (self.id(), self.value.find_block_piece(StreamId::MAX)) {
             (Some(id), Some(last)) => {
-                cache_last_piece_id(&mut Elements::open_stream(cx, id), last.first_id)
+                cache_last_chunk_id(&mut Elements::open_stream(cx, id), last.first_id)
             }
             _ => Ok(()),
         }
@@ -108,10 +108,10 @@ impl OpenStream {
     /// Loads all pieces of the first block that starts at or after `from`.
     pub(super) fn load_block(&mut self, cx: &mut Context<'_, '_>, from: StreamId) -> CommandResult {
         let mut begun = 0;
-        self.for_each_piece(cx, (from, ListEnd::Left), PIECES_OF_BLOCK, |stream, piece| {
+        self.for_each_chunk(cx, (from, ListEnd::Left), TYPICAL_PIECES_PER_BLOCK, |stream, piece| {
             begun += usize::from(piece.is_first_piece());
             if begun == 1 {
-                stream.insert_piece(piece);
+                stream.insert_chunk(piece);
             }
             begun <= 1
         })
@@ -120,7 +120,7 @@ impl OpenStream {
     /// Loads the piece that contains the entry `id`, if there is one.
     pub(super) fn load_entry(&mut self, cx: &mut Context<'_, '_>, id: StreamId) -> CommandResult {
         if self.is_large() && self.value.entry(id).is_none() {
-            self.load_piece_at(cx, id)?;
+            self.load_chunk_at(cx, id)?;
         }
         Ok(())
     }
@@ -140,7 +140,7 @@ impl OpenStream {
         let mut whole = None;
         for id in &ids {
             self.load_entry(cx, *id)?;
-            let Some(piece) = self.value.piece_at(*id) else { continue };
+            let Some(piece) = self.value.find_block_piece(*id) else { continue };
             let block_id = piece.block_id();
             if whole != Some(block_id)
                 && piece.live_entries().all(|entry| ids.binary_search(&entry.id).is_ok())
@@ -164,16 +164,18 @@ impl OpenStream {
         }
         let mut start = if rest.end == ListEnd::Left { rest.from } else { rest.to };
         if rest.end == ListEnd::Left && start > StreamId::MIN {
-            self.load_piece_at(cx, start)?;
-            let goes_on =
-                self.value.piece_at(start).is_none_or(|piece| consume_piece(&mut rest, piece));
+            self.load_chunk_at(cx, start)?;
+            let goes_on = self
+                .value
+                .find_block_piece(start)
+                .is_none_or(|piece| consume_piece(&mut rest, piece));
             let Some(next) = start.next().filter(|_| goes_on) else { return Ok(()) };
             start = next;
         }
         let expected = rest.count.div_ceil(ENTRIES_OF_PIECE).min(MOST_EXPECTED);
-        self.for_each_piece(cx, (start, rest.end), expected, |stream, piece| {
+        self.for_each_chunk(cx, (start, rest.end), expected, |stream, piece| {
             let goes_on = consume_piece(&mut rest, &piece);
-            stream.insert_piece(piece);
+            stream.insert_chunk(piece);
             goes_on
         })
     }

@@ -3,7 +3,7 @@
 use aryavarth_types::stream::{Group, Groups, StreamId};
 use aryavarth_write_path::planted;
 
-use super::{NeededStreamPart, OnMissingStream, OpenStream};
+use super::{MissingStreamPolicy, StreamEditor, StreamLoadScope};
 use crate::Context;
 use crate::error::{CommandError, CommandResult, truncate_for_error};
 use crate::random::random;
@@ -34,9 +34,9 @@ impl ConsumerGroupHandle<'_, '_, '_> {
         &mut self,
         last_id: impl FnOnce(StreamId) -> Result<StreamId, CommandError>,
         entries_read: Option<u64>,
-        missing: OnMissingStream,
+        missing: MissingStreamPolicy,
     ) -> CommandResult {
-        let (found, mut groups) = self.open(NeededStreamPart::Group(self.name), missing)?;
+        let (found, mut groups) = self.open(StreamLoadScope::Group(self.name), missing)?;
         let last_id = last_id(found.value.last_id)?;
         if groups.contains_key(self.name) {
             return Err(EXISTS);
@@ -55,7 +55,7 @@ impl ConsumerGroupHandle<'_, '_, '_> {
         entries_read: Option<u64>,
     ) -> CommandResult {
         let (found, mut groups) =
-            self.open(NeededStreamPart::Group(self.name), OnMissingStream::Leave)?;
+            self.open(StreamLoadScope::Group(self.name), MissingStreamPolicy::Leave)?;
         let group = self.among(&mut groups)?;
         (group.last_id, group.entries_read) = (last_id(found.value.last_id)?, entries_read);
         self.save(found, groups, Some("xgroup-setid"))
@@ -74,7 +74,7 @@ impl ConsumerGroupHandle<'_, '_, '_> {
     /// Adds a consumer. Returns whether it is new.
     pub fn add_consumer(&mut self, consumer: &[u8]) -> Result<bool, CommandError> {
         let (found, mut groups) =
-            self.open(NeededStreamPart::Consumer(self.name, consumer), OnMissingStream::Leave)?;
+            self.open(StreamLoadScope::Consumer(self.name, consumer), MissingStreamPolicy::Leave)?;
         let (_, event) =
             find_or_add_consumer(self.among(&mut groups)?, consumer, self.cx.ttl_base_time().time);
         if event.is_some() {
@@ -87,9 +87,9 @@ impl ConsumerGroupHandle<'_, '_, '_> {
     /// Fails with `NOGROUP` if the group does not exist.
     pub fn remove_consumer(&mut self, consumer: &[u8]) -> Result<usize, CommandError> {
         let (mut found, mut groups) =
-            self.open(NeededStreamPart::Group(self.name), OnMissingStream::Leave)?;
+            self.open(StreamLoadScope::Group(self.name), MissingStreamPolicy::Leave)?;
         self.among(&mut groups)?;
-        found.value.put_groups(groups);
+        found.value.restore_groups(groups);
         let pending = found.remove_consumer(self.cx, self.name, consumer)?;
         if pending.is_some() {
             found.save(self.cx, self.key, Some("xgroup-delconsumer"))?;
@@ -105,7 +105,7 @@ impl ConsumerGroupHandle<'_, '_, '_> {
     ) -> Result<usize, CommandError> {
         let Some(mut found) = self.cx.stream(self.key).open()? else { return Ok(0) };
         let ids = ids();
-        found.load_pending_ids(self.cx, self.name, ids.as_deref().unwrap_or_default())?;
+        found.load_pending_entries_by_id(self.cx, self.name, ids.as_deref().unwrap_or_default())?;
         let mut groups = found.take_groups()?;
         let Some(group) = groups.get_mut(self.name) else { return Ok(0) };
         let acknowledged = ids?.iter().filter(|id| group.pending.remove(*id).is_some()).count();
@@ -115,15 +115,15 @@ impl ConsumerGroupHandle<'_, '_, '_> {
         Ok(acknowledged)
     }
 
-    /// Opens the stream, loads the `needed` part, and [takes out](OpenStream::take_groups) its
+    /// Opens the stream, loads the `needed` part, and [takes out](StreamEditor::take_groups) its
     /// groups for modification.
     fn open(
         &mut self,
-        needed: NeededStreamPart<'_>,
-        missing: OnMissingStream,
-    ) -> Result<(OpenStream, Groups), CommandError> {
+        needed: StreamLoadScope<'_>,
+        missing: MissingStreamPolicy,
+    ) -> Result<(StreamEditor, Groups), CommandError> {
         let mut found = match self.cx.stream(self.key).open()? {
-            None if missing == OnMissingStream::Leave => return Err(NO_STREAM),
+            None if missing == MissingStreamPolicy::Leave => return Err(NO_STREAM),
             found => found.unwrap_or_default(),
         };
         found.load(self.cx, needed)?;
@@ -137,11 +137,11 @@ impl ConsumerGroupHandle<'_, '_, '_> {
 
     pub(super) fn save(
         &mut self,
-        mut found: OpenStream,
+        mut found: StreamEditor,
         groups: Groups,
         event: Option<&'static str>,
     ) -> CommandResult {
-        found.value.put_groups(groups);
+        found.value.restore_groups(groups);
         found.save(self.cx, self.key, event)
     }
 }
@@ -156,7 +156,7 @@ pub(super) fn find_or_add_consumer(
     match group.find_consumer(name) {
         Ok(place) => (place, None),
         Err(place) => {
-            group.insert(place, name, now);
+            group.create_consumer_at(place, name, now);
             (place, Some("xgroup-createconsumer"))
         }
     }
@@ -168,12 +168,12 @@ const SEEN_PRECISION: i64 = 1000;
 
 /// Updates a consumer's last-seen time, and returns whether it has advanced enough to justify a
 /// write.
-pub(super) fn record_seen(group: &mut Group, consumer: usize, now: i64) -> bool {
+pub(super) fn update_last_seen_time(group: &mut Group, consumer: usize, now: i64) -> bool {
     let before = std::mem::replace(&mut group.consumers[consumer].seen_at, now);
     now.saturating_sub(before) >= SEEN_PRECISION
 }
 
-pub fn no_group_error(key: &[u8], group: &[u8]) -> CommandError {
+pub fn no_such_key_or_group_error(key: &[u8], group: &[u8]) -> CommandError {
     CommandError::new(format!(
         "NOGROUP No such key '{}' or consumer group '{}'",
         String::from_utf8_lossy(key),

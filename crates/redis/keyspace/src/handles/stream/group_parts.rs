@@ -5,11 +5,11 @@ use std::collections::{BTreeSet, HashMap};
 use aryavarth_types::elements::{CollectionId, CollectionPart, Element};
 use aryavarth_types::list::ListEnd;
 use aryavarth_types::stream::{
-    ElementKey, GROUP_KEYS, Group, LONGEST_GROUP_NAME, LONGEST_ORDERED_GROUP_NAME, PendingElement,
-    PendingList, RELEASED_ENTRY_HOLDER, StreamId,
+    ElementKey, GROUP_KEYS, Group, MAX_GROUP_NAME_LENGTH, MAX_INDEXED_GROUP_NAME_LENGTH,
+    PendingElement, PendingList, RELEASED_ENTRY_HOLDER, StreamId,
 };
 
-use super::open::{LargeStreamElements, OpenStream};
+use super::open::{LargeStreamElements, StreamEditor};
 use super::pending_range::{PendingRange, is_idle};
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
@@ -20,7 +20,7 @@ use crate::random::random;
 /// Maximum number of pending entries for which one command builds the delivery-time index.
 const MOST_ORDERED_AT_ONCE: usize = 1000;
 
-impl OpenStream {
+impl StreamEditor {
     /// Returns the collection ID of a large stream and the pending list of a loaded group.
     fn stored_list<'g>(&self, group: &'g [u8]) -> Option<(CollectionId, PendingList<'g>)> {
         Some((self.id()?, self.value.pending_list(group)?))
@@ -28,7 +28,7 @@ impl OpenStream {
 
     /// Loads a group without its consumers and pending entries, if it exists.
     pub(super) fn load_group(&mut self, cx: &mut Context<'_, '_>, name: &[u8]) -> CommandResult {
-        if name.len() > LONGEST_GROUP_NAME {
+        if name.len() > MAX_GROUP_NAME_LENGTH {
             return Ok(());
         }
         self.load_element(cx, ElementKey::Group(name))
@@ -48,7 +48,7 @@ impl OpenStream {
     ) -> CommandResult {
         self.load_group(cx, group)?;
         match self.value.pending_list(group) {
-            Some(list) if group.len() + name.len() <= LONGEST_GROUP_NAME => {
+            Some(list) if group.len() + name.len() <= MAX_GROUP_NAME_LENGTH => {
                 self.load_element(cx, ElementKey::Consumer(list, name))
             }
             _ => Ok(()),
@@ -83,7 +83,11 @@ impl OpenStream {
     }
 
     /// Counts the consumers and pending entries of a loaded group without loading them.
-    pub(super) fn count_group(&mut self, cx: &mut Context<'_, '_>, group: &[u8]) -> CommandResult {
+    pub(super) fn count_consumers_and_pending(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        group: &[u8],
+    ) -> CommandResult {
         self.load_consumer(cx, group, RELEASED_ENTRY_HOLDER)?;
         let Some((id, list)) = self.stored_list(group) else { return Ok(()) };
         let mut elements = Elements::open_stream(cx, id);
@@ -94,12 +98,12 @@ impl OpenStream {
         };
         let consumers = count(list.consumer_key_range())?;
         let pending = count(list.entry_key_range(StreamId::MIN, StreamId::MAX))?;
-        self.value.set_totals(group, consumers, pending);
+        self.value.set_group_counts(group, consumers, pending);
         Ok(())
     }
 
     /// Loads a group with some pending entries and their consumers.
-    pub(super) fn load_pending(
+    pub(super) fn load_pending_entries(
         &mut self,
         cx: &mut Context<'_, '_>,
         group: &[u8],
@@ -114,7 +118,8 @@ impl OpenStream {
             (missing, from) = (missing.min(count), from.max(first));
         }
         self.load_some_pending(cx, group, (from, range.to), |pending| {
-            let is_wanted = missing > 0 && range.contains(pending.consumer, pending.delivered_at);
+            let is_wanted =
+                missing > 0 && range.matches_filters(pending.consumer, pending.delivered_at);
             missing -= usize::from(is_wanted);
             (is_wanted, missing > 0)
         })
@@ -122,7 +127,7 @@ impl OpenStream {
 
     /// Loads a group, all of its consumers, and each consumer's first `count` pending entries. This
     /// necessarily includes the first `count` pending entries of the group as a whole.
-    pub(super) fn load_first_pending(
+    pub(super) fn load_pending_per_consumer(
         &mut self,
         cx: &mut Context<'_, '_>,
         group: &[u8],
@@ -157,7 +162,8 @@ impl OpenStream {
         }
         let (from, to) = list.entry_key_range(from, to);
         let mut elements = Elements::open_stream(cx, id);
-        let mut walk = elements.walk(CollectionPart::Stream, &from, Some(&to), ListEnd::Left);
+        let mut walk =
+            elements.range_cursor(CollectionPart::Stream, &from, Some(&to), ListEnd::Left);
         let mut found = Vec::new();
         while let Some(element) = walk.next(&mut elements)? {
             let pending = PendingElement::decode(element.value).ok_or(MALFORMED)?;
@@ -190,7 +196,7 @@ impl OpenStream {
 
     /// Loads a group and up to `range.count` idle pending entries, least recently delivered first.
     /// If none is idle, loads only the least recently delivered entry.
-    pub(super) fn load_idle_pending(
+    pub(super) fn load_idle_pending_entries(
         &mut self,
         cx: &mut Context<'_, '_>,
         group: &[u8],
@@ -202,7 +208,8 @@ impl OpenStream {
         let mut elements = Elements::open_stream(cx, id);
         if self.value.group(group).is_some_and(|group| group.is_ordered) {
             let (from, to) = list.delivery_key_range();
-            let mut walk = elements.walk(CollectionPart::Stream, &from, Some(&to), ListEnd::Left);
+            let mut walk =
+                elements.range_cursor(CollectionPart::Stream, &from, Some(&to), ListEnd::Left);
             let mut ids = Vec::new();
             while ids.len() < count
                 && let Some(element) = walk.next(&mut elements)?
@@ -216,10 +223,11 @@ impl OpenStream {
                 }
                 ids.push(id);
             }
-            return self.load_pending_ids(cx, group, &ids);
+            return self.load_pending_entries_by_id(cx, group, &ids);
         }
         let (from, to) = list.entry_key_range(StreamId::MIN, StreamId::MAX);
-        let mut walk = elements.walk(CollectionPart::Stream, &from, Some(&to), ListEnd::Left);
+        let mut walk =
+            elements.range_cursor(CollectionPart::Stream, &from, Some(&to), ListEnd::Left);
         // `oldest` keeps the best candidates so far, sorted by delivery time.
         let mut oldest = BTreeSet::new();
         let mut all = Vec::new();
@@ -241,7 +249,7 @@ impl OpenStream {
             self.build_delivery_index(group, &all);
         }
         let ids: Vec<StreamId> = oldest.into_iter().map(|(_, id)| id).collect();
-        self.load_pending_ids(cx, group, &ids)
+        self.load_pending_entries_by_id(cx, group, &ids)
     }
 
     /// Builds an index of a group's pending entries by delivery time, so that later commands can
@@ -249,20 +257,20 @@ impl OpenStream {
     fn build_delivery_index(&mut self, group: &[u8], all: &[(i64, StreamId)]) {
         let Some(list) = self.value.pending_list(group) else { return };
         let Some(large) = &mut self.large else { return };
-        if group.len() > LONGEST_ORDERED_GROUP_NAME {
+        if group.len() > MAX_INDEXED_GROUP_NAME_LENGTH {
             return;
         }
         for (at, id) in all {
             // Skip loaded entries, whose index records are derived when the stream is saved.
-            if !large.loaded.contains_key(&ElementKey::Pending(list, *id).suffix()) {
-                large.added.insert(ElementKey::Delivery(list, *at, *id).suffix());
+            if !large.loaded.contains_key(&ElementKey::Pending(list, *id).key_suffix()) {
+                large.added.insert(ElementKey::Delivery(list, *at, *id).key_suffix());
             }
         }
         self.value.enable_delivery_index(group);
     }
 
     /// Loads a group and its pending entries with the given IDs.
-    pub(super) fn load_pending_ids(
+    pub(super) fn load_pending_entries_by_id(
         &mut self,
         cx: &mut Context<'_, '_>,
         group: &[u8],
@@ -276,7 +284,7 @@ impl OpenStream {
         let mut elements = Elements::open_stream(cx, *collection);
         let mut found = Vec::new();
         for id in ids {
-            let suffix = ElementKey::Pending(list, *id).suffix();
+            let suffix = ElementKey::Pending(list, *id).key_suffix();
             if !loaded.contains_key(&suffix)
                 && let Some(value) = elements.get(CollectionPart::Stream, &suffix)?
             {
@@ -287,17 +295,17 @@ impl OpenStream {
     }
 
     /// Loads a group with all its consumers and its first and last pending entries.
-    pub(super) fn load_first_and_last_pending(
+    pub(super) fn load_pending_summary(
         &mut self,
         cx: &mut Context<'_, '_>,
         group: &[u8],
     ) -> CommandResult {
         self.load_consumers(cx, group)?;
-        self.load_pending(cx, group, &PendingRange { count: 1, ..PendingRange::ALL })?;
+        self.load_pending_entries(cx, group, &PendingRange { count: 1, ..PendingRange::ALL })?;
         let Some((id, list)) = self.stored_list(group) else { return Ok(()) };
         let behind = ElementKey::Pending(list, StreamId::MAX).exclusive_end_suffix();
         let mut elements = Elements::open_stream(cx, id);
-        let last = elements.neighbor(CollectionPart::Stream, &behind, ListEnd::Right)?;
+        let last = elements.adjacent_element(CollectionPart::Stream, &behind, ListEnd::Right)?;
         // If the group has no pending entries, the search finds an unrelated element.
         let is_pending = |last: &Element| match ElementKey::parse(last.suffix()) {
             Some(ElementKey::Pending(other, _)) => other == list,
@@ -335,7 +343,7 @@ impl OpenStream {
         let mut groups = self.groups()?;
         let Some(group) = groups.get_mut(group) else { return Ok(None) };
         let Ok(place) = group.find_consumer(consumer) else { return Ok(None) };
-        let pending = group.remove(place);
+        let pending = group.remove_consumer_at(place);
         self.value.set_groups(&groups);
         Ok(Some(pending))
     }
@@ -347,7 +355,7 @@ impl OpenStream {
             && let Some(list) = self.value.pending_list(group)
             && let Some(large) = &mut self.large
         {
-            large.added.insert(ElementKey::Removed(list).suffix());
+            large.added.insert(ElementKey::Removed(list).key_suffix());
         }
         Ok(())
     }
@@ -380,14 +388,14 @@ impl OpenStream {
         // one.
         if own <= 2 * others + 2 {
             let range = PendingRange { consumer: Some(consumer), ..PendingRange::ALL };
-            return self.load_pending(cx, group, &range);
+            return self.load_pending_entries(cx, group, &range);
         }
         self.load_consumers(cx, group)?;
         let count = self.value.group(group).map_or(0, Group::pending_count) - own;
         let range = PendingRange { count, except: Some(consumer), ..PendingRange::ALL };
-        self.load_pending(cx, group, &range)?;
+        self.load_pending_entries(cx, group, &range)?;
         self.remove_pending_list(cx, group)?;
-        self.value.set_generation(group, random());
+        self.value.set_group_generation(group, random());
         Ok(())
     }
 }

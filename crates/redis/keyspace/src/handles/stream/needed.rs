@@ -4,7 +4,7 @@ use aryavarth_types::list::ListEnd;
 use aryavarth_types::stream::StreamId;
 
 use super::producers::count_messages;
-use super::{OpenStream, PendingRange};
+use super::{PendingRange, StreamEditor};
 use crate::Context;
 use crate::error::CommandResult;
 
@@ -32,13 +32,13 @@ impl EntryRange {
 /// 1. Load whatever you read, change or remove, and load an ID or name before adding it, because it
 ///    may already exist. Unloaded parts look absent only in a large stream, so test with one.
 /// 2. More may be loaded than you asked for, so filter by ID or name again.
-/// 3. Load groups, consumers and pending entries before `OpenStream::groups` copies them. Entries
+/// 3. Load groups, consumers and pending entries before `StreamEditor::groups` copies them. Entries
 ///    can be loaded at any time.
 ///
 /// If a variant's first field is a `&[u8]`, it names a group, which is loaded too. A pending entry
 /// is loaded with its consumer, but without the stream entry that it refers to.
 #[derive(Clone, Copy, Debug)]
-pub enum NeededStreamPart<'n> {
+pub enum StreamLoadScope<'n> {
     /// The first entry, which a [`StreamBounds`](aryavarth_types::stream::StreamBounds) also needs
     /// to compute a group's lag.
     FirstEntry,
@@ -68,35 +68,35 @@ pub enum NeededStreamPart<'n> {
     MessageTotals(u64),
 }
 
-impl OpenStream {
+impl StreamEditor {
     /// Loads a part of the stream into `value`, if it exists, without overwriting the command's
     /// changes.
     #[inline]
-    pub fn load(
-        &mut self,
-        cx: &mut Context<'_, '_>,
-        needed: NeededStreamPart<'_>,
-    ) -> CommandResult {
+    pub fn load(&mut self, cx: &mut Context<'_, '_>, needed: StreamLoadScope<'_>) -> CommandResult {
         match needed {
-            NeededStreamPart::FirstEntry => self.load_first(cx),
-            NeededStreamPart::LastEntry => self.load_last(cx),
-            NeededStreamPart::Deleted(ids) => self.load_for_deletion(cx, ids),
-            NeededStreamPart::Range(range) => self.load_range(cx, range),
-            NeededStreamPart::Group(group) => self.load_group(cx, group),
-            NeededStreamPart::MessageTotals(now) => count_messages(self, cx, now),
-            NeededStreamPart::Groups => self.load_groups(cx),
-            NeededStreamPart::GroupTotals => self.each_group(cx, OpenStream::count_group),
-            NeededStreamPart::Consumer(group, name) => self.load_consumer(cx, group, name),
-            NeededStreamPart::Consumers(group) => self.load_consumers(cx, group),
-            NeededStreamPart::Pending(group, ids) => self.load_pending_ids(cx, group, ids),
-            NeededStreamPart::PendingRange(group, range) => self.load_pending(cx, group, range),
-            NeededStreamPart::PendingEnds(group) => self.load_first_and_last_pending(cx, group),
-            NeededStreamPart::FirstPending(count) => {
-                self.each_group(cx, |stream, cx, group| stream.load_first_pending(cx, group, count))
+            StreamLoadScope::FirstEntry => self.load_first_entry(cx),
+            StreamLoadScope::LastEntry => self.load_last_entry(cx),
+            StreamLoadScope::Deleted(ids) => self.load_for_deletion(cx, ids),
+            StreamLoadScope::Range(range) => self.load_range(cx, range),
+            StreamLoadScope::Group(group) => self.load_group(cx, group),
+            StreamLoadScope::MessageTotals(now) => count_messages(self, cx, now),
+            StreamLoadScope::Groups => self.load_groups(cx),
+            StreamLoadScope::GroupTotals => {
+                self.each_group(cx, StreamEditor::count_consumers_and_pending)
             }
-            NeededStreamPart::References(ids) => {
-                self.each_group(cx, |stream, cx, group| stream.load_pending_ids(cx, group, ids))
+            StreamLoadScope::Consumer(group, name) => self.load_consumer(cx, group, name),
+            StreamLoadScope::Consumers(group) => self.load_consumers(cx, group),
+            StreamLoadScope::Pending(group, ids) => self.load_pending_entries_by_id(cx, group, ids),
+            StreamLoadScope::PendingRange(group, range) => {
+                self.load_pending_entries(cx, group, range)
             }
+            StreamLoadScope::PendingEnds(group) => self.load_pending_summary(cx, group),
+            StreamLoadScope::FirstPending(count) => self.each_group(cx, |stream, cx, group| {
+                stream.load_pending_per_consumer(cx, group, count)
+            }),
+            StreamLoadScope::References(ids) => self.each_group(cx, |stream, cx, group| {
+                stream.load_pending_entries_by_id(cx, group, ids)
+            }),
         }
     }
 
@@ -104,7 +104,7 @@ impl OpenStream {
     fn each_group(
         &mut self,
         cx: &mut Context<'_, '_>,
-        load: impl Fn(&mut OpenStream, &mut Context<'_, '_>, &[u8]) -> CommandResult,
+        load: impl Fn(&mut StreamEditor, &mut Context<'_, '_>, &[u8]) -> CommandResult,
     ) -> CommandResult {
         self.load_groups(cx)?;
         self.value.group_names().iter().try_for_each(|group| load(self, cx, group))

@@ -11,21 +11,21 @@ use aryavarth_types::elements::{CollectionId, CollectionPart, Element, suffix};
 use aryavarth_types::stream::{Block, DeletionPolicy, ElementKey, Groups, LoadedElement, Stream};
 use aryavarth_types::types::StoredCollection;
 
-use super::stored_pieces::{cache_last_piece_id, cached_last_piece_id};
+use super::stored_pieces::{cache_last_chunk_id, cached_last_chunk_id};
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
-use crate::handles::changes::{self, DescribedChange};
-use crate::handles::collections::{FoundCollection, MALFORMED};
+use crate::handles::changes::{self, ChangeCommands};
+use crate::handles::collections::{CollectionLookup, MALFORMED};
 use crate::handles::difference::ElementDiff;
 use crate::handles::elements::{CollectionRoot, Elements};
-use crate::handles::remainder::{self, MANY_REMOVALS, TOMBSTONE};
+use crate::handles::remainder::{self, MIN_REMOVALS_FOR_REWRITE, TOMBSTONE_BYTES};
 
-/// A stream opened for modification. Call [`load`](OpenStream::load), modify `value`, and then call
-/// [`save`](OpenStream::save). The default is a new, empty stream.
+/// A stream opened for modification. Call [`load`](StreamEditor::load), modify `value`, and then call
+/// [`save`](StreamEditor::save). The default is a new, empty stream.
 #[derive(Debug, Default)]
-pub(super) struct OpenStream {
+pub(super) struct StreamEditor {
     /// The in-memory stream, which may lack any part that has not been loaded. See
-    /// [`NeededStreamPart`](super::NeededStreamPart).
+    /// [`StreamLoadScope`](super::StreamLoadScope).
     pub value: Stream<'static>,
     expires_at: Option<UnixMillis>,
     /// Tracks the loaded elements of a large stream. `None` if the stream is small or new.
@@ -85,9 +85,9 @@ impl LargeStreamElements {
             return Ok(false);
         }
         let mut elements = Elements::open_stream(cx, self.id);
-        let mut walk = elements.walk_all();
+        let mut walk = elements.full_scan_cursor();
         let mut bytes = 0;
-        while bytes < removals * TOMBSTONE {
+        while bytes < removals * TOMBSTONE_BYTES {
             let Some(element) = walk.next_buffered(&mut elements)? else { return Ok(true) };
             let key = element.key();
             if !self.loaded.contains_key(suffix(&key)) {
@@ -99,12 +99,12 @@ impl LargeStreamElements {
 }
 
 /// Reads only the metadata of a large stream, without any entries or groups.
-pub(super) fn read_state(
+pub(super) fn read_stream_metadata(
     cx: &mut Context<'_, '_>,
     id: CollectionId,
 ) -> Result<Stream<'static>, CommandError> {
-    let key = ElementKey::State.key_in(id);
-    Elements::open_stream(cx, id).read(&key, Stream::from_state)?.flatten().ok_or(MALFORMED)
+    let key = ElementKey::State.full_key(id);
+    Elements::open_stream(cx, id).read(&key, Stream::from_encoded_state)?.flatten().ok_or(MALFORMED)
 }
 
 /// Updates the cached ID of the last piece after a write, which may have split that piece.
@@ -116,42 +116,44 @@ fn follow_split(
         Some(ElementKey::Block(first_id)) => Some(first_id),
         _ => None,
     });
-    match last.zip(cached_last_piece_id(elements)) {
-        Some((last, cached)) if last > cached => cache_last_piece_id(elements, last),
+    match last.zip(cached_last_chunk_id(elements)) {
+        Some((last, cached)) if last > cached => cache_last_chunk_id(elements, last),
         _ => Ok(()),
     }
 }
 
-impl OpenStream {
+impl StreamEditor {
     pub(super) fn from_lookup(
         cx: &mut Context<'_, '_>,
-        found: FoundCollection<StoredCollection<Stream<'static>>>,
-    ) -> Result<Option<OpenStream>, CommandError> {
+        found: CollectionLookup<StoredCollection<Stream<'static>>>,
+    ) -> Result<Option<StreamEditor>, CommandError> {
         let found = match found {
-            FoundCollection::Missing => return Ok(None),
-            FoundCollection::Small(StoredCollection { value, expires_at }) => {
-                OpenStream { value, expires_at, ..OpenStream::default() }
+            CollectionLookup::Missing => return Ok(None),
+            CollectionLookup::Small(StoredCollection { value, expires_at }) => {
+                StreamEditor { value, expires_at, ..StreamEditor::default() }
             }
-            FoundCollection::Large(root) => OpenStream::from_state(root, read_state(cx, root.id)?),
+            CollectionLookup::Large(root) => {
+                StreamEditor::from_metadata(root, read_stream_metadata(cx, root.id)?)
+            }
         };
         Ok(Some(found.into_writable(cx)))
     }
 
-    /// Opens a large stream read-only, from its [metadata](read_state).
-    pub(super) fn from_state(root: CollectionRoot, value: Stream<'static>) -> OpenStream {
+    /// Opens a large stream read-only, from its [metadata](read_stream_metadata).
+    pub(super) fn from_metadata(root: CollectionRoot, value: Stream<'static>) -> StreamEditor {
         let CollectionRoot { id, expires_at, .. } = root;
         let large =
             Some(LargeStreamElements { id, loaded: BTreeMap::new(), added: BTreeSet::new() });
-        OpenStream { value, expires_at, large, ..OpenStream::default() }
+        StreamEditor { value, expires_at, large, ..StreamEditor::default() }
     }
 
     /// Captures the stream's stored state, so that it can be modified and saved.
-    pub(super) fn into_writable(mut self, cx: &Context<'_, '_>) -> OpenStream {
+    pub(super) fn into_writable(mut self, cx: &Context<'_, '_>) -> StreamEditor {
         self.exists = true;
         if let Some(large) = &mut self.large {
-            large.loaded.insert(ElementKey::State.suffix(), self.value.encode_state());
+            large.loaded.insert(ElementKey::State.key_suffix(), self.value.encode_state());
         }
-        if changes::descriptions_enabled(cx) {
+        if changes::is_change_capture_enabled(cx) {
             self.unchanged =
                 Some(Box::new(OriginalStream { stream: self.value.clone(), trimming: None }));
         }
@@ -174,7 +176,7 @@ impl OpenStream {
         key: ElementKey<'_>,
     ) -> CommandResult {
         let Some(LargeStreamElements { id, loaded, .. }) = &self.large else { return Ok(()) };
-        let suffix = key.suffix();
+        let suffix = key.key_suffix();
         if loaded.contains_key(&suffix) {
             return Ok(());
         }
@@ -190,15 +192,15 @@ impl OpenStream {
         self.insert_value(element.suffix().to_vec(), element.value)
     }
 
-    /// Like [`insert`](OpenStream::insert), but takes the element's key suffix and value
+    /// Like [`insert`](StreamEditor::insert), but takes the element's key suffix and value
     /// separately.
     pub(super) fn insert_value(&mut self, suffix: Vec<u8>, mut value: Vec<u8>) -> CommandResult {
         let Some(large) = &mut self.large else { return Ok(()) };
         if let Entry::Vacant(place) = large.loaded.entry(suffix) {
             if let Some(unchanged) = &mut self.unchanged {
-                unchanged.stream.insert(place.key(), &mut value.clone()).ok_or(MALFORMED)?;
+                unchanged.stream.load_element(place.key(), &mut value.clone()).ok_or(MALFORMED)?;
             }
-            self.value.insert(place.key(), &mut value).ok_or(MALFORMED)?;
+            self.value.load_element(place.key(), &mut value).ok_or(MALFORMED)?;
             let delivery = self.value.delivery_index_suffix(place.key(), &value);
             place.insert(value);
             // The entry's delivery index record is already stored, unless this command is building
@@ -210,19 +212,20 @@ impl OpenStream {
         Ok(())
     }
 
-    /// Like [`insert`](OpenStream::insert), but for a piece of a block of entries.
-    pub(super) fn insert_piece(&mut self, piece: Block<'_>) {
+    /// Like [`insert`](StreamEditor::insert), but for a piece of a block of entries.
+    pub(super) fn insert_chunk(&mut self, piece: Block<'_>) {
         let Some(large) = &mut self.large else { return };
-        if large.loaded.insert(ElementKey::Block(piece.first_id).suffix(), Vec::new()).is_none() {
+        if large.loaded.insert(ElementKey::Block(piece.first_id).key_suffix(), Vec::new()).is_none()
+        {
             let piece = piece.into_owned();
             if let Some(unchanged) = &mut self.unchanged {
-                unchanged.stream.insert_piece(piece.clone());
+                unchanged.stream.insert_block_piece(piece.clone());
             }
-            self.value.insert_piece(piece);
+            self.value.insert_block_piece(piece);
         }
     }
 
-    /// Takes the loaded groups out of the stream. Return them with [`Stream::put_groups`] before
+    /// Takes the loaded groups out of the stream. Return them with [`Stream::restore_groups`] before
     /// saving the stream or loading more group data.
     pub fn take_groups(&mut self) -> Result<Groups, CommandError> {
         self.value.take_groups().ok_or(MALFORMED)
@@ -242,14 +245,14 @@ impl OpenStream {
         key: &[u8],
         event: Option<&'static str>,
     ) -> CommandResult {
-        let change = DescribedChange::partial_update(cx, key, |it| match self.unchanged.take() {
+        let change = ChangeCommands::partial_update(cx, key, |it| match self.unchanged.take() {
             Some(loaded) => it.describe_stream_changes(&loaded, &self.value),
             None if !self.exists && self.value.count() > 0 => {
                 it.describe_stream_changes(&OriginalStream::default(), &self.value)
             }
             None => it.abandon(),
         });
-        change.write(cx, |cx| self.store(cx, key, event))
+        change.record_writes(cx, |cx| self.store(cx, key, event))
     }
 
     fn store(
@@ -269,11 +272,19 @@ impl OpenStream {
                 let removals =
                     usize::try_from(-difference.element_count_delta(&[CollectionPart::Stream]))
                         .unwrap_or(0);
-                if removals < MANY_REMOVALS
+                if removals < MIN_REMOVALS_FOR_REWRITE
                     || (!large.should_rewrite_remainder(cx, removals)?
-                        && cx.selections().has_room_for_difference(key, id, &difference)?)
+                        && cx.partial_collections().has_room_for_difference(
+                            key,
+                            id,
+                            &difference,
+                        )?)
                 {
-                    cx.selections().write_difference::<Stream<'static>>(key, id, &difference)?;
+                    cx.partial_collections().write_difference::<Stream<'static>>(
+                        key,
+                        id,
+                        &difference,
+                    )?;
                     cx.publish_element_change(key, id, event);
                     return follow_split(&mut Elements::open_stream(cx, id), &new);
                 }
@@ -281,22 +292,22 @@ impl OpenStream {
             // Rewrite the whole stream, because a name is too long for an element key or the
             // removals need too much space.
             let mut elements = Elements::open_stream(cx, id);
-            let mut walk = elements.walk_all();
+            let mut walk = elements.full_scan_cursor();
             while let Some(element) = walk.next_buffered(&mut elements)? {
                 self.insert(element.to_element())?;
             }
-            self.value.join_pieces().ok_or(MALFORMED)?;
+            self.value.merge_block_pieces().ok_or(MALFORMED)?;
         }
         cx.collections().store_allowing_empty(key, &self.value, self.expires_at, event.as_slice())
     }
 
-    /// Returns the batch space that [`save`](OpenStream::save) will need, expressed as the length
+    /// Returns the batch space that [`save`](StreamEditor::save) will need, expressed as the length
     /// of an equivalent single value.
-    pub fn written_length(&self) -> usize {
+    pub fn pending_write_bytes(&self) -> usize {
         match &self.large {
             Some(large) => {
                 let new = large.new_elements(&self.value).unwrap_or_default();
-                large.difference(&new).equivalent_value_len()
+                large.difference(&new).estimated_write_bytes()
             }
             None => self.value.encoded_length(),
         }

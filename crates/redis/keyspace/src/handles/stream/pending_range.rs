@@ -32,7 +32,7 @@ impl PendingRange<'static> {
 impl PendingRange<'_> {
     /// Returns whether a pending entry passes the consumer and idle time filters. Its ID is not
     /// checked.
-    pub fn contains(&self, consumer: &[u8], delivered_at: i64) -> bool {
+    pub fn matches_filters(&self, consumer: &[u8], delivered_at: i64) -> bool {
         self.consumer.is_none_or(|name| name == consumer)
             && self.except != Some(consumer)
             && (consumer == RELEASED_ENTRY_HOLDER || is_idle(delivered_at, self.min_idle, self.now))

@@ -7,11 +7,11 @@
 use aryavarth_types::elements::{CollectionId, CollectionPart};
 use aryavarth_types::list::ListEnd;
 use aryavarth_types::stream::{
-    IdempotentMessage, IdempotentProducers, LONGEST_MESSAGE, MessageIndex, ProducerCounts,
-    RequestedId, Retention, SentMessage, StreamId,
+    IdempotentMessage, IdempotentProducers, MAX_MESSAGE_ID_LENGTH, MessageIndex, MessageRetention,
+    ProducerCounts, RequestedId, StreamId, TrackedMessage,
 };
 
-use super::{NewEntry, OnMissingStream, OpenStream, StreamHandle, next_id};
+use super::{MissingStreamPolicy, NewEntry, StreamEditor, StreamHandle, next_id};
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
 use crate::handles::collections::MALFORMED;
@@ -40,7 +40,9 @@ impl StreamHandle<'_, '_, '_> {
         let is_automatic = entry.id == RequestedId::Automatic;
         let is_repetition = is_automatic && self.cx.caller.sender.is_trusted();
         let mut found = match self.open()? {
-            None if entry.missing == OnMissingStream::Leave || is_repetition => return Ok(None),
+            None if entry.missing == MissingStreamPolicy::Leave || is_repetition => {
+                return Ok(None);
+            }
             found => found.unwrap_or_default(),
         };
         let known = look_up_message(&mut found, self.cx, message, entry.now)?;
@@ -79,9 +81,9 @@ impl StreamHandle<'_, '_, '_> {
 
     /// Sets how long message IDs are retained for deduplication. Changing the retention discards
     /// all of them.
-    pub fn set_retention(
+    pub fn set_dedup_retention(
         &mut self,
-        change: impl FnOnce(Retention) -> Result<Retention, CommandError>,
+        change: impl FnOnce(MessageRetention) -> Result<MessageRetention, CommandError>,
     ) -> CommandResult {
         let mut found = self.open()?.ok_or(CommandError::NoSuchKey)?;
         let producers = producers_of(&mut found, self.cx);
@@ -96,12 +98,12 @@ impl StreamHandle<'_, '_, '_> {
 
 /// Returns the stream's producer state, initializing it with the configured retention on first use.
 fn producers_of<'s>(
-    stream: &'s mut OpenStream,
+    stream: &'s mut StreamEditor,
     cx: &Context<'_, '_>,
 ) -> &'s mut IdempotentProducers {
     stream.value.producers.get_or_insert_with(|| {
         let config = cx.config().snapshot();
-        let retention = Retention {
+        let retention = MessageRetention {
             seconds: config.stream_idmp_duration.into(),
             max_size: config.stream_idmp_maxsize.into(),
         };
@@ -111,31 +113,31 @@ fn producers_of<'s>(
 
 fn check_message(cx: &mut Context<'_, '_>, message: &IdempotentMessage) -> CommandResult {
     let length = message.producer.len() + message.name.len();
-    if length > LONGEST_MESSAGE && !cx.caller.sender.is_trusted() {
+    if length > MAX_MESSAGE_ID_LENGTH && !cx.caller.sender.is_trusted() {
         return Err(CommandError::from_reason(format!(
-            "the producer ID and the idempotent ID have more than {LONGEST_MESSAGE} bytes"
+            "the producer ID and the idempotent ID have more than {MAX_MESSAGE_ID_LENGTH} bytes"
         ))
-        .into_limit());
+        .into_limit_error());
     }
     Ok(())
 }
 
 /// For a large stream with producers, returns its collection ID, their epoch, and the lowest entry
 /// ID whose message has not expired.
-fn stored_messages(stream: &OpenStream, now: u64) -> Option<(CollectionId, u64, StreamId)> {
+fn stored_messages(stream: &StreamEditor, now: u64) -> Option<(CollectionId, u64, StreamId)> {
     let producers = stream.value.producers.as_ref()?;
     Some((stream.id()?, producers.epoch, producers.retention.oldest_retained_id(now)))
 }
 
 /// Looks up a message, and returns the ID of its entry unless the message is unknown or expired.
 fn look_up_message(
-    stream: &mut OpenStream,
+    stream: &mut StreamEditor,
     cx: &mut Context<'_, '_>,
     message: &IdempotentMessage,
     now: u64,
 ) -> Result<Option<StreamId>, CommandError> {
     if let Some((collection, epoch, _)) = stored_messages(stream, now)
-        && let sent = SentMessage::new(epoch, message, StreamId::MIN)
+        && let sent = TrackedMessage::new(epoch, message, StreamId::MIN)
         && sent.fits_in_element_key()
         && let Some(value) = Elements::open_stream(cx, collection)
             .get(CollectionPart::Stream, &sent.key_suffix(MessageIndex::Name))?
@@ -153,7 +155,7 @@ fn look_up_message(
 /// Records a message after it was looked up with [`look_up_message`], and removes expired and
 /// excess messages.
 fn track_message(
-    stream: &mut OpenStream,
+    stream: &mut StreamEditor,
     cx: &mut Context<'_, '_>,
     message: &IdempotentMessage,
     id: StreamId,
@@ -163,25 +165,26 @@ fn track_message(
     let excess = |count: usize| (count + 1).saturating_sub(max_size).min(REMOVED_AT_ONCE);
     let mut stored = None;
     if let Some((collection, epoch, oldest)) = stored_messages(stream, now)
-        && SentMessage::new(epoch, message, id).fits_in_element_key()
+        && TrackedMessage::new(epoch, message, id).fits_in_element_key()
     {
         load_sent(
             stream,
             cx,
             collection,
-            &SentMessage::expired_range(epoch, oldest),
+            &TrackedMessage::expired_key_range(epoch, oldest),
             REMOVED_AT_ONCE,
         )?;
-        let own = SentMessage::producer_range(epoch, &message.producer, oldest);
+        let own = TrackedMessage::producer_key_range(epoch, &message.producer, oldest);
         let own_count = count(cx, collection, &own)?;
         load_sent(stream, cx, collection, &own, excess(own_count))?;
         stored = Some(own_count);
     }
     let producers = stream.value.producers.get_or_insert_default();
     producers.remove_expired(now);
-    let own_count = stored.unwrap_or_else(|| producers.messages_of(&message.producer).count());
+    let own_count =
+        stored.unwrap_or_else(|| producers.producer_messages(&message.producer).count());
     let replaced = usize::from(producers.ids.remove(message).is_some());
-    producers.remove_oldest(&message.producer, excess(own_count.saturating_sub(replaced)));
+    producers.remove_oldest_messages(&message.producer, excess(own_count.saturating_sub(replaced)));
     producers.ids.insert(message.clone(), id);
     producers.added = producers.added.wrapping_add(1);
     Ok(())
@@ -190,21 +193,21 @@ fn track_message(
 /// Loads the first `most` messages in a key range. Messages from earlier epochs are removed when
 /// the stream is saved.
 fn load_sent(
-    stream: &mut OpenStream,
+    stream: &mut StreamEditor,
     cx: &mut Context<'_, '_>,
     collection: CollectionId,
     range: &(Vec<u8>, Vec<u8>),
     most: usize,
 ) -> CommandResult {
     for suffix in first_suffixes(cx, collection, range, most)? {
-        insert_sent(stream, SentMessage::parse(&suffix).ok_or(MALFORMED)?.1)?;
+        insert_sent(stream, TrackedMessage::parse(&suffix).ok_or(MALFORMED)?.1)?;
     }
     Ok(())
 }
 
 /// Marks all records that track an idempotent message as loaded. Their contents can be derived from
 /// any one of them, so the rest need not be read.
-fn insert_sent(stream: &mut OpenStream, sent: SentMessage<'_>) -> CommandResult {
+fn insert_sent(stream: &mut StreamEditor, sent: TrackedMessage<'_>) -> CommandResult {
     MessageIndex::ALL
         .into_iter()
         .try_for_each(|by| stream.insert_value(sent.key_suffix(by), sent.element_value(by)))
@@ -212,21 +215,21 @@ fn insert_sent(stream: &mut OpenStream, sent: SentMessage<'_>) -> CommandResult 
 
 /// Counts the producers and messages of a large stream without loading them.
 pub(super) fn count_messages(
-    stream: &mut OpenStream,
+    stream: &mut StreamEditor,
     cx: &mut Context<'_, '_>,
     now: u64,
 ) -> CommandResult {
     let Some((collection, epoch, oldest)) = stored_messages(stream, now) else { return Ok(()) };
-    let messages = count(cx, collection, &SentMessage::unexpired_range(epoch, oldest))?;
-    cx.work_budget().expect_elements(messages as u64)?;
+    let messages = count(cx, collection, &TrackedMessage::unexpired_key_range(epoch, oldest))?;
+    cx.work_budget().declare_element_reads(messages as u64)?;
     let mut tracked = ProducerCounts { producers: 0, messages };
-    let mut rest = SentMessage::all_producers_range(epoch);
+    let mut rest = TrackedMessage::all_producers_key_range(epoch);
     let mut seen = 0;
     while seen < messages
         && let Some(suffix) = first_suffixes(cx, collection, &rest, 1)?.pop()
     {
-        let (_, sent) = SentMessage::parse(&suffix).ok_or(MALFORMED)?;
-        let own = SentMessage::producer_range(epoch, sent.producer, oldest);
+        let (_, sent) = TrackedMessage::parse(&suffix).ok_or(MALFORMED)?;
+        let own = TrackedMessage::producer_key_range(epoch, sent.producer, oldest);
         let own_count = count(cx, collection, &own)?;
         tracked.producers += usize::from(own_count > 0);
         (seen, rest.0) = (seen + own_count, own.1);
@@ -254,7 +257,7 @@ fn first_suffixes(
     most: usize,
 ) -> Result<Vec<Vec<u8>>, CommandError> {
     let mut elements = Elements::open_stream(cx, collection);
-    let mut walk = elements.walk(CollectionPart::Stream, from, Some(to), ListEnd::Left);
+    let mut walk = elements.range_cursor(CollectionPart::Stream, from, Some(to), ListEnd::Left);
     let mut found = Vec::new();
     while found.len() < most
         && let Some(element) = walk.next(&mut elements)?

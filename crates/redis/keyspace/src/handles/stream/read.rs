@@ -3,8 +3,8 @@
 use aryavarth_types::stream::{Entry, Group, Groups, PendingEntry, Stream, StreamBounds, StreamId};
 use aryavarth_write_path::planted;
 
-use super::group::{find_or_add_consumer, record_seen};
-use super::{NeededStreamPart, OpenStream, PendingRange, is_idle};
+use super::group::{find_or_add_consumer, update_last_seen_time};
+use super::{PendingRange, StreamEditor, StreamLoadScope, is_idle};
 use crate::Context;
 use crate::error::{CommandError, CommandResult, truncate_for_error};
 use crate::handles::context::CommandMode;
@@ -83,7 +83,7 @@ impl GroupReader<'_> {
             let min_idle = self.min_idle.filter(|_| wanted == RequestedEntries::New);
             if let Some(min_idle) = min_idle {
                 let range = PendingRange { count, min_idle, now, ..PendingRange::ALL };
-                *is_changed |= found.load_claimable(cx, groups, self.group, &range)?;
+                *is_changed |= found.load_claimable_entries(cx, groups, self.group, &range)?;
             }
             let Some(group) = groups.get_mut(self.group) else { continue };
             let (consumer, creation) = find_or_add_consumer(group, self.consumer, now);
@@ -99,12 +99,13 @@ impl GroupReader<'_> {
                 RequestedEntries::New => read.deliver_new(self.delivery),
                 RequestedEntries::Pending(after) => read.repeat(after),
             }
-            charge_pending(cx, read.delivered.len(), self.group, self.consumer)?;
+            reserve_memory_for_pending(cx, read.delivered.len(), self.group, self.consumer)?;
             take(key, wanted, &read.delivered);
             *is_changed |= read.is_changed || creation.is_some();
             // A blocked command is retried after every write, and those retries must not rewrite
             // the stream just to update the last-seen time.
-            *is_changed |= record_seen(group, consumer, now) && cx.mode == CommandMode::Single;
+            *is_changed |=
+                update_last_seen_time(group, consumer, now) && cx.mode == CommandMode::Single;
             if let Some(min_idle) = min_idle {
                 pause = pause.min(Some(time_to_claim(group, min_idle, now)));
             }
@@ -116,7 +117,7 @@ impl GroupReader<'_> {
 
 /// Reserves memory for writing `count` pending entries, each of which repeats the group and
 /// consumer names.
-pub(super) fn charge_pending(
+pub(super) fn reserve_memory_for_pending(
     cx: &mut Context<'_, '_>,
     count: usize,
     group: &[u8],
@@ -128,7 +129,7 @@ pub(super) fn charge_pending(
 /// A stream that stays open for the whole command, which may name it more than once.
 struct Held<'a> {
     key: &'a [u8],
-    found: OpenStream,
+    found: StreamEditor,
     groups: Groups,
     is_changed: bool,
     event: Option<&'static str>,
@@ -160,7 +161,7 @@ fn hold<'a>(
         ))
     };
     let mut found = cx.stream(key).open()?.ok_or_else(missing)?;
-    found.load(cx, NeededStreamPart::Consumer(group, consumer))?;
+    found.load(cx, StreamLoadScope::Consumer(group, consumer))?;
     let groups = found.take_groups()?;
     if !groups.contains_key(group) {
         return Err(missing());
@@ -172,11 +173,12 @@ fn hold<'a>(
 fn save_all(cx: &mut Context<'_, '_>, mut streams: Vec<Held<'_>>) -> CommandResult {
     streams.retain(|held| held.is_changed);
     for held in &mut streams {
-        held.found.value.put_groups(std::mem::take(&mut held.groups));
+        held.found.value.restore_groups(std::mem::take(&mut held.groups));
     }
     if streams.len() > 1 {
-        cx.limits()
-            .check_all(streams.iter().map(|held| (held.key, held.found.written_length())))?;
+        cx.batch_limits().check_writes(
+            streams.iter().map(|held| (held.key, held.found.pending_write_bytes())),
+        )?;
         return cx.write_atomically(|cx| streams.into_iter().try_for_each(|held| held.save(cx)));
     }
     streams.into_iter().try_for_each(|held| held.save(cx))
@@ -229,7 +231,7 @@ impl Read<'_> {
             if !planted::stream_entry_is_repeated() {
                 extent
                     .get_or_insert_with(|| StreamBounds::from_stream(stream))
-                    .advance(self.group, id);
+                    .record_delivery(self.group, id);
             }
             if delivery == DeliveryMode::UntilAcknowledged && !planted::pending_entry_is_lost() {
                 let consumer = self.consumer;

@@ -3,9 +3,9 @@
 
 use aryavarth_types::stream::{RELEASED_ENTRY_HOLDER, StreamId};
 
-use super::group::no_group_error;
-use super::read::charge_pending;
-use super::{ConsumerGroupHandle, NeededStreamPart};
+use super::group::no_such_key_or_group_error;
+use super::read::reserve_memory_for_pending;
+use super::{ConsumerGroupHandle, StreamLoadScope};
 use crate::error::CommandError;
 
 /// How releasing an entry changes its delivery count.
@@ -17,7 +17,7 @@ pub enum DeliveryCountUpdate {
     Exactly(i64),
 }
 
-pub struct ReleaseRequest {
+pub struct NackRequest {
     pub ids: Vec<StreamId>,
     pub deliveries: DeliveryCountUpdate,
     /// Whether to release stream entries even if they are not pending.
@@ -26,25 +26,26 @@ pub struct ReleaseRequest {
 
 impl ConsumerGroupHandle<'_, '_, '_> {
     /// Releases pending entries from their consumers, and returns the IDs of those released.
-    pub fn release(
+    pub fn release_pending_entries(
         &mut self,
-        release: impl FnOnce() -> Result<ReleaseRequest, CommandError>,
+        release: impl FnOnce() -> Result<NackRequest, CommandError>,
     ) -> Result<Vec<StreamId>, CommandError> {
         let key = self.key;
         let name = self.name;
-        let mut found = self.cx.stream(key).open()?.ok_or_else(|| no_group_error(key, name))?;
+        let mut found =
+            self.cx.stream(key).open()?.ok_or_else(|| no_such_key_or_group_error(key, name))?;
         let release = release();
         let ids = release.as_ref().map_or(&[][..], |release| &release.ids);
-        charge_pending(self.cx, ids.len(), name, RELEASED_ENTRY_HOLDER)?;
+        reserve_memory_for_pending(self.cx, ids.len(), name, RELEASED_ENTRY_HOLDER)?;
         for needed in [
-            NeededStreamPart::Consumer(name, RELEASED_ENTRY_HOLDER),
-            NeededStreamPart::Pending(name, ids),
+            StreamLoadScope::Consumer(name, RELEASED_ENTRY_HOLDER),
+            StreamLoadScope::Pending(name, ids),
         ] {
             found.load(self.cx, needed)?;
         }
         let mut groups = found.groups()?;
-        let group = groups.get_mut(name).ok_or_else(|| no_group_error(key, name))?;
-        let ReleaseRequest { mut ids, deliveries, is_forced } = release?;
+        let group = groups.get_mut(name).ok_or_else(|| no_such_key_or_group_error(key, name))?;
+        let NackRequest { mut ids, deliveries, is_forced } = release?;
         ids.iter().try_for_each(|id| found.load_entry(self.cx, *id))?;
         ids.retain(|id| {
             let before = match group.pending.get(id) {
@@ -57,7 +58,7 @@ impl ConsumerGroupHandle<'_, '_, '_> {
                 DeliveryCountUpdate::Unchanged => before,
                 DeliveryCountUpdate::Exactly(count) => count,
             };
-            group.release(*id, after);
+            group.nack_entry(*id, after);
             true
         });
         if !ids.is_empty() {

@@ -2,7 +2,7 @@
 
 use aryavarth_types::stream::{DeletionPolicy, StreamId};
 
-use super::{ConsumerGroupHandle, NeededStreamPart, OpenStream, StreamHandle};
+use super::{ConsumerGroupHandle, StreamEditor, StreamHandle, StreamLoadScope};
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
 
@@ -61,13 +61,13 @@ impl ConsumerGroupHandle<'_, '_, '_> {
         ids: impl FnOnce() -> Result<Vec<StreamId>, CommandError>,
     ) -> Result<Option<Vec<EntryDeletionOutcome>>, CommandError> {
         let Some(mut found) = self.cx.stream(self.key).open()? else { return Ok(None) };
-        found.load(self.cx, NeededStreamPart::Group(self.name))?;
+        found.load(self.cx, StreamLoadScope::Group(self.name))?;
         if !found.groups()?.contains_key(self.name) {
             return Ok(None);
         }
         let ids = ids()?;
         load(self.cx, &mut found, policy, &ids)?;
-        found.load(self.cx, NeededStreamPart::Pending(self.name, &ids))?;
+        found.load(self.cx, StreamLoadScope::Pending(self.name, &ids))?;
         let mut groups = found.groups()?;
         let mut acknowledged = 0;
         let mut removed = 0;
@@ -93,13 +93,13 @@ impl ConsumerGroupHandle<'_, '_, '_> {
 /// Loads the entries to be deleted, along with any group references that `policy` has to check.
 fn load(
     cx: &mut Context<'_, '_>,
-    stream: &mut OpenStream,
+    stream: &mut StreamEditor,
     policy: DeletionPolicy,
     ids: &[StreamId],
 ) -> CommandResult {
-    stream.load(cx, NeededStreamPart::Deleted(ids))?;
+    stream.load(cx, StreamLoadScope::Deleted(ids))?;
     match policy {
         DeletionPolicy::KeepReferences => Ok(()),
-        _ => stream.load(cx, NeededStreamPart::References(ids)),
+        _ => stream.load(cx, StreamLoadScope::References(ids)),
     }
 }

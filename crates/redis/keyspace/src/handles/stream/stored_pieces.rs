@@ -10,12 +10,12 @@ use crate::handles::collections::MALFORMED;
 use crate::handles::elements::Elements;
 
 /// Typical number of pieces that are read to find the end of a block.
-pub(super) const PIECES_OF_BLOCK: usize = 14;
+pub(super) const TYPICAL_PIECES_PER_BLOCK: usize = 14;
 
 /// Calls `take` with each piece that starts at or after `start`, until it returns `false`. With
 /// [`ListEnd::Right`], iterates backwards from `start` instead. `expected` is a hint for how many
 /// pieces are needed.
-pub(super) fn for_each_piece(
+pub(super) fn for_each_chunk(
     elements: &mut Elements<'_, '_, '_>,
     (start, end): (StreamId, ListEnd),
     expected: usize,
@@ -23,10 +23,13 @@ pub(super) fn for_each_piece(
 ) -> CommandResult {
     let start = ElementKey::Block(start);
     let walk = match end {
-        ListEnd::Left => {
-            elements.walk(CollectionPart::Stream, &start.suffix(), Some(PIECE_KEYS.1), end)
-        }
-        ListEnd::Right => elements.walk(
+        ListEnd::Left => elements.range_cursor(
+            CollectionPart::Stream,
+            &start.key_suffix(),
+            Some(PIECE_KEYS.1),
+            end,
+        ),
+        ListEnd::Right => elements.range_cursor(
             CollectionPart::Stream,
             PIECE_KEYS.0,
             Some(&start.exclusive_end_suffix()),
@@ -43,13 +46,13 @@ pub(super) fn for_each_piece(
 }
 
 /// Returns the cached first ID of the stream's last piece, which may have been removed since.
-pub(super) fn cached_last_piece_id(elements: &mut Elements<'_, '_, '_>) -> Option<StreamId> {
-    elements.cached_ends().map(|(millis, sequence)| StreamId { millis, sequence })
+pub(super) fn cached_last_chunk_id(elements: &mut Elements<'_, '_, '_>) -> Option<StreamId> {
+    elements.cached_end_positions().map(|(millis, sequence)| StreamId { millis, sequence })
 }
 
-pub(super) fn cache_last_piece_id(
+pub(super) fn cache_last_chunk_id(
     elements: &mut Elements<'_, '_, '_>,
     last: StreamId,
 ) -> CommandResult {
-    elements.cache_ends(Some((last.millis, last.sequence)))
+    elements.cache_end_positions(Some((last.millis, last.sequence)))
 }

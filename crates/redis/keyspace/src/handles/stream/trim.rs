@@ -6,8 +6,8 @@ use aryavarth_types::stream::{
     TrimProgress, TrimThreshold,
 };
 
-use super::stored_pieces::{PIECES_OF_BLOCK, for_each_piece};
-use super::{OpenStream, PendingRange};
+use super::stored_pieces::{TYPICAL_PIECES_PER_BLOCK, for_each_chunk};
+use super::{PendingRange, StreamEditor};
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
 use crate::handles::collections::MALFORMED;
@@ -39,11 +39,11 @@ fn find_first_block(
     elements: &mut Elements<'_, '_, '_>,
 ) -> Result<Option<BlockSummary>, CommandError> {
     let mut first = None::<BlockSummary>;
-    for_each_piece(elements, (StreamId::MIN, ListEnd::Left), PIECES_OF_BLOCK, |piece| {
+    for_each_chunk(elements, (StreamId::MIN, ListEnd::Left), TYPICAL_PIECES_PER_BLOCK, |piece| {
         first = match first {
             None => Some(piece.summary()),
             Some(_) if piece.is_first_piece() => return false,
-            Some(first) => Some(first.extended_with(piece.summary())),
+            Some(first) => Some(first.merge(piece.summary())),
         };
         true
     })?;
@@ -51,7 +51,7 @@ fn find_first_block(
     Ok(first)
 }
 
-impl OpenStream {
+impl StreamEditor {
     /// Trims the stream, loading pieces as needed, and returns the number of entries removed.
     pub(super) fn trim(
         &mut self,
@@ -88,18 +88,18 @@ impl OpenStream {
         if trim.precision != TrimPrecision::Exact {
             return Ok(false);
         }
-        self.load_first(cx)?;
+        self.load_first_entry(cx)?;
         let mut remaining = self.value.count();
-        let first = self.value.first().and_then(|entry| self.value.piece_at(entry.id));
+        let first = self.value.first().and_then(|entry| self.value.find_block_piece(entry.id));
         let Some(first) = first else { return Ok(false) };
-        let mut is_found = trim.keeps_any_entry_in(first, &mut remaining);
+        let mut is_found = trim.keeps_any_entry(first, &mut remaining);
         if let Some(next) = first.first_id.next().filter(|_| !is_found) {
-            self.for_each_piece(cx, (next, ListEnd::Left), 1, |stream, piece| {
+            self.for_each_chunk(cx, (next, ListEnd::Left), 1, |stream, piece| {
                 if piece.is_first_piece() {
                     return false;
                 }
-                is_found = trim.keeps_any_entry_in(&piece, &mut remaining);
-                stream.insert_piece(piece);
+                is_found = trim.keeps_any_entry(&piece, &mut remaining);
+                stream.insert_chunk(piece);
                 !is_found
             })?;
         }
@@ -118,14 +118,15 @@ impl OpenStream {
         let unchanged = self.unchanged.take();
         let mut has_block = false;
         let start = (StreamId::MIN, ListEnd::Left);
-        let outcome = self.for_each_piece(cx, start, 2 * PIECES_OF_BLOCK, |stream, piece| {
-            if has_block && piece.is_first_piece() && !stream.value.trim_whole_block(trimming) {
-                return false;
-            }
-            has_block = true;
-            stream.insert_piece(piece);
-            true
-        });
+        let outcome =
+            self.for_each_chunk(cx, start, 2 * TYPICAL_PIECES_PER_BLOCK, |stream, piece| {
+                if has_block && piece.is_first_piece() && !stream.value.trim_whole_block(trimming) {
+                    return false;
+                }
+                has_block = true;
+                stream.insert_chunk(piece);
+                true
+            });
         self.unchanged = unchanged;
         outcome
     }
@@ -142,7 +143,7 @@ impl OpenStream {
             && let Some(from) = previous.next()
         {
             self.load_block(cx, from)?;
-            let block = self.value.block_after(previous);
+            let block = self.value.next_block_summary(previous);
             let Some(block) = block.filter(|block| trimming.may_trim(block)) else { break };
             if previous == StreamId::MIN {
                 self.load_groups(cx)?;
@@ -150,7 +151,7 @@ impl OpenStream {
             let range =
                 PendingRange { from: block.first_id, to: block.last_id, ..PendingRange::ALL };
             let groups = self.value.group_names();
-            groups.iter().try_for_each(|group| self.load_pending(cx, group, &range))?;
+            groups.iter().try_for_each(|group| self.load_pending_entries(cx, group, &range))?;
             if !self.value.trim_block(block, &mut trimming).ok_or(MALFORMED)? {
                 break;
             }

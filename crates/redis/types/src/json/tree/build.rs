@@ -1,22 +1,22 @@
 //! Builds new tree containers from JSON text in a single pass.
 
 use super::node::{
-    Container, ContainerKind, MAX_UNINDEXED, NodeEntry, NodeNumber, REFERENCE, hash,
-    require_well_formed,
+    CONTAINER_REFERENCE_MARKER, Container, ContainerKind, MAX_UNINDEXED_MEMBERS, NodeEntry,
+    NodeNumber, hash_member_name, require_well_formed,
 };
 use super::splice::SplitStrategy;
-use super::{DocumentTotals, JsonNodeSink, JsonWorkMeter, MAX_DEPTH, MalformedNode, Tree, scan};
+use super::{DocumentCounters, JsonNodeSink, JsonWorkMeter, MAX_DEPTH, MalformedNode, Tree, scan};
 use crate::elements::{CollectionPart, ElementSink, ElementSplitStatus};
 use crate::json::compact;
 use crate::module::MAX_BODY;
 use crate::packing::write_varint;
-use crate::types::ScatterOutcome;
+use crate::types::ValueSplitOutcome;
 
 /// Maximum length in bytes of a value that is stored inline in its parent's leaf.
-pub(super) const LONGEST_INLINE: usize = 384;
+pub(super) const MAX_INLINE_VALUE_LENGTH: usize = 384;
 /// Length in bytes of the pieces of a long string. They can be large because no command modifies
 /// the middle of a string.
-pub(super) const PIECE: usize = 8 << 10;
+pub(super) const STRING_PIECE_BYTES: usize = 8 << 10;
 
 /// An entry for an object's name index: the name's hash, the name, and the member's key in the
 /// object's B-tree.
@@ -44,8 +44,8 @@ impl Leaves {
 
 impl<N: JsonNodeSink> Tree<N> {
     /// Builds a new document tree from `text`, which must be an array, an object or a string.
-    pub fn build(nodes: N, mut text: &[u8]) -> Result<DocumentTotals, N::Error> {
-        let mut tree = Tree { nodes, totals: DocumentTotals { length: 0, created: 1 } };
+    pub fn build(nodes: N, mut text: &[u8]) -> Result<DocumentCounters, N::Error> {
+        let mut tree = Tree { nodes, totals: DocumentCounters { length: 0, created: 1 } };
         tree.build_container_at(NodeNumber::FIRST, &mut text, 0).map(|()| tree.totals)
     }
 
@@ -56,13 +56,14 @@ impl<N: JsonNodeSink> Tree<N> {
         name: &[u8],
         mut value: &[u8],
     ) -> Result<Vec<u8>, N::Error> {
-        let mut entry = Vec::with_capacity(name.len() + value.len().min(LONGEST_INLINE) + 2);
+        let mut entry =
+            Vec::with_capacity(name.len() + value.len().min(MAX_INLINE_VALUE_LENGTH) + 2);
         if !name.is_empty() {
             entry.extend_from_slice(name);
             entry.push(b':');
         }
         match value.len() {
-            ..=LONGEST_INLINE => entry.extend_from_slice(value),
+            ..=MAX_INLINE_VALUE_LENGTH => entry.extend_from_slice(value),
             _ => self.build_child(&mut value, 0, &mut entry)?,
         }
         entry.push(b',');
@@ -77,8 +78,8 @@ impl<N: JsonNodeSink> Tree<N> {
         depth: usize,
         entry: &mut Vec<u8>,
     ) -> Result<(), N::Error> {
-        let top = self.allocate(ContainerKind::from_json_text(text).ok_or(MalformedNode)?)?;
-        entry.push(REFERENCE);
+        let top = self.allocate_node(ContainerKind::from_json_text(text).ok_or(MalformedNode)?)?;
+        entry.push(CONTAINER_REFERENCE_MARKER);
         entry.extend_from_slice(top.0.to_string().as_bytes());
         self.build_container_at(top, text, depth)
     }
@@ -106,9 +107,9 @@ impl<N: JsonNodeSink> Tree<N> {
         text: &mut &[u8],
     ) -> Result<Leaves, N::Error> {
         let quoted = scan::string_length(text).and_then(|length| text.split_off(..length));
-        let inner = scan::without_quotes(quoted.ok_or(MalformedNode)?)?;
+        let inner = scan::strip_quotes(quoted.ok_or(MalformedNode)?)?;
         let mut leaves = Leaves::default();
-        for piece in inner.chunks(PIECE) {
+        for piece in inner.chunks(STRING_PIECE_BYTES) {
             self.push(ContainerKind::String, &mut leaves, NodeEntry::leaf(string.next_key, piece))?;
             string.next_key += 1;
         }
@@ -131,12 +132,12 @@ impl<N: JsonNodeSink> Tree<N> {
             let mut key = 1;
             entry.clear();
             if kind == ContainerKind::Object {
-                let (name, value) = scan::split_name(rest)?;
+                let (name, value) = scan::split_member_name(rest)?;
                 entry.extend_from_slice(&rest[..=name.len()]);
                 (key, rest) = (names.len() as u64, value);
-                names.push((hash(name), name, key));
+                names.push((hash_member_name(name), name, key));
             }
-            match scan::child_length(&rest[..rest.len().min(LONGEST_INLINE + 1)]) {
+            match scan::child_length(&rest[..rest.len().min(MAX_INLINE_VALUE_LENGTH + 1)]) {
                 Some(length @ 1..) => {
                     entry.extend_from_slice(&rest[..length]);
                     rest = &rest[length..];
@@ -153,7 +154,7 @@ impl<N: JsonNodeSink> Tree<N> {
             names.windows(2).all(|pair| pair[0].0 != pair[1].0 || pair[0].1 != pair[1].1),
         )?;
         (container.length, container.next_key) = (names.len() as u64, names.len() as u64);
-        if container.length > MAX_UNINDEXED && !leaves.written.is_empty() {
+        if container.length > MAX_UNINDEXED_MEMBERS && !leaves.written.is_empty() {
             container.names = Some(self.build_index(&names)?);
         }
         Ok(leaves)
@@ -164,7 +165,7 @@ impl<N: JsonNodeSink> Tree<N> {
         &mut self,
         names: &[NameIndexEntry<'_>],
     ) -> Result<NodeNumber, N::Error> {
-        let top = self.allocate(ContainerKind::Names)?;
+        let top = self.allocate_node(ContainerKind::Names)?;
         let mut leaves = Leaves::default();
         let mut keys = Vec::new();
         for group in names.chunk_by(|one, other| one.0 == other.0) {
@@ -190,7 +191,8 @@ impl<N: JsonNodeSink> Tree<N> {
     }
 
     fn flush(&mut self, kind: ContainerKind, leaves: &mut Leaves) -> Result<(), N::Error> {
-        let links = self.write_level((kind, 0), None, &leaves.entries(), SplitStrategy::Dense)?;
+        let links =
+            self.write_tree_level((kind, 0), None, &leaves.entries(), SplitStrategy::Dense)?;
         leaves.written.extend(links);
         leaves.table.clear();
         leaves.text.clear();
@@ -221,22 +223,22 @@ impl JsonNodeSink for Scatter<'_, '_> {
 
 /// Splits a document into tree nodes and passes each to `put`. `text` must be canonical JSON as
 /// printed by a command.
-pub fn split_into_nodes(text: &[u8], put: &mut ElementSink<'_>) -> ScatterOutcome {
-    let fits = (LONGEST_INLINE..=MAX_BODY).contains(&text.len());
+pub fn split_into_nodes(text: &[u8], put: &mut ElementSink<'_>) -> ValueSplitOutcome {
+    let fits = (MAX_INLINE_VALUE_LENGTH..=MAX_BODY).contains(&text.len());
     match fits.then(|| Tree::build(Scatter(put), text)) {
-        Some(Ok(totals)) => ScatterOutcome::with_header(totals.header()),
-        _ => ScatterOutcome::new(ElementSplitStatus::No, None),
+        Some(Ok(totals)) => ValueSplitOutcome::with_header(totals.header()),
+        _ => ValueSplitOutcome::new(ElementSplitStatus::No, None),
     }
 }
 
 /// Splits externally supplied JSON into nodes if it is canonical. Text with whitespace or duplicate
 /// names stays in one record until a command rewrites it.
-pub(crate) fn split_if_canonical(text: &[u8], put: &mut ElementSink<'_>) -> ScatterOutcome {
+pub(crate) fn split_if_canonical(text: &[u8], put: &mut ElementSink<'_>) -> ValueSplitOutcome {
     let is_canonical = compact::from_text(text).is_some_and(|compact| compact == text)
         && split_into_nodes(text, &mut |_, _, _| ()).scattered == ElementSplitStatus::Yes;
     if is_canonical {
         split_into_nodes(text, put)
     } else {
-        ScatterOutcome::new(ElementSplitStatus::No, None)
+        ValueSplitOutcome::new(ElementSplitStatus::No, None)
     }
 }

@@ -2,10 +2,10 @@
 
 use std::ops::Range;
 
-use super::build::{LONGEST_INLINE, PIECE};
+use super::build::{MAX_INLINE_VALUE_LENGTH, STRING_PIECE_BYTES};
 use super::node::{
-    Container, ContainerKind, MAX_UNINDEXED, Node, NodeEntry, NodeNumber, hash,
-    require_well_formed, take_reference,
+    Container, ContainerKind, MAX_UNINDEXED_MEMBERS, Node, NodeEntry, NodeNumber,
+    consume_next_reference, hash_member_name, require_well_formed,
 };
 use super::splice::Splice;
 use super::{JsonNodeSink, JsonNodeSource, MAX_DEPTH, MalformedNode, Tree, scan};
@@ -99,7 +99,7 @@ impl<N: JsonNodeSource + JsonNodeSink> Tree<N> {
     }
 
     /// Appends to a string container. `suffix` is JSON-escaped text without the surrounding quotes.
-    pub(super) fn extend_string(
+    pub(super) fn append_to_string(
         &mut self,
         string: &mut Container,
         suffix: &[u8],
@@ -107,12 +107,14 @@ impl<N: JsonNodeSource + JsonNodeSink> Tree<N> {
         self.nodes.count(suffix.len())?;
         let last_key = string.next_key.saturating_sub(1);
         let (key, remove, mut text) = match self.get(string.top, last_key)? {
-            Some(last) if last.len() < LONGEST_INLINE => (last_key, 1, last),
+            Some(last) if last.len() < MAX_INLINE_VALUE_LENGTH => (last_key, 1, last),
             _ => (string.next_key, 0, Vec::new()),
         };
         text.extend_from_slice(suffix);
-        let pieces: Vec<_> =
-            (key..).zip(text.chunks(PIECE)).map(|(key, it)| NodeEntry::leaf(key, it)).collect();
+        let pieces: Vec<_> = (key..)
+            .zip(text.chunks(STRING_PIECE_BYTES))
+            .map(|(key, it)| NodeEntry::leaf(key, it))
+            .collect();
         string.next_key = key + pieces.len() as u64;
         string.length += scan::unescaped_length(suffix);
         self.splice(string, Splice { key, remove, insert: &pieces }).map(drop)
@@ -125,7 +127,7 @@ impl<N: JsonNodeSource + JsonNodeSink> Tree<N> {
         change: impl FnOnce(&mut Vec<u64>),
     ) -> Result<(), N::Error> {
         let Some(index) = object.names else { return Ok(()) };
-        let key = hash(name);
+        let key = hash_member_name(name);
         let mut keys = self.keys_with_hash(index, key)?;
         let mut text = Vec::new();
         let remove = keys.len().min(1);
@@ -139,17 +141,18 @@ impl<N: JsonNodeSource + JsonNodeSink> Tree<N> {
     fn index_if_large(&mut self, object: &mut Container) -> Result<(), N::Error> {
         if object.kind != ContainerKind::Object
             || object.names.is_some()
-            || object.length <= MAX_UNINDEXED
+            || object.length <= MAX_UNINDEXED_MEMBERS
             || Node::parse(object.top, &self.nodes.read(object.top)?)?.height == 0
         {
             return Ok(());
         }
         let mut members = Vec::new();
         self.for_each_entry(object.top, |entry| {
-            scan::split_name(entry.text).map(|(name, _)| members.push((name.to_vec(), entry.key)))
+            scan::split_member_name(entry.text)
+                .map(|(name, _)| members.push((name.to_vec(), entry.key)))
         })?;
         let mut names: Vec<_> =
-            members.iter().map(|(name, key)| (hash(name), &name[..], *key)).collect();
+            members.iter().map(|(name, key)| (hash_member_name(name), &name[..], *key)).collect();
         names.sort_unstable();
         object.names = Some(self.build_index(&names)?);
         self.splice(object, Splice { key: 0, remove: 0, insert: &[] }).map(drop)
@@ -157,7 +160,7 @@ impl<N: JsonNodeSource + JsonNodeSink> Tree<N> {
 
     /// Deletes all containers referenced by the entries in `text`.
     fn free_children(&mut self, mut text: &[u8], depth: usize) -> Result<(), N::Error> {
-        while let Some((_, top)) = take_reference(&mut text)? {
+        while let Some((_, top)) = consume_next_reference(&mut text)? {
             self.free(top, depth)?;
         }
         Ok(())
@@ -171,7 +174,11 @@ impl<N: JsonNodeSource + JsonNodeSink> Tree<N> {
             if let Some(index) = node.container.and_then(|it| it.names) {
                 tree.free(index, depth + 1)?;
             }
-            if node.kind.has_values() { tree.free_children(node.text, depth + 1) } else { Ok(()) }
+            if node.kind.is_array_or_object() {
+                tree.free_children(node.text, depth + 1)
+            } else {
+                Ok(())
+            }
         })
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::gathered::NodeCursor;
 use super::node::{
-    Container, ContainerKind, Node, NodeNumber, require_well_formed, take_reference,
+    Container, ContainerKind, Node, NodeNumber, consume_next_reference, require_well_formed,
 };
 use super::splice::count_items;
 use super::{DocumentAssembler, JsonNodeSource, MalformedNode, Tree, scan};
@@ -15,11 +15,14 @@ impl DocumentAssembler {
     /// Checks the whole document for consistency. The nodes of the name indexes must have been
     /// added too.
     pub(crate) fn check_consistency(&mut self) -> Result<(), CollectionInconsistency> {
-        let is_json = self.text().is_ok_and(|text| compact::from_text(&text).is_some());
-        elements::require(is_json, "its nodes do not form a document")?;
+        let is_json = self.assemble_json().is_ok_and(|text| compact::from_text(&text).is_some());
+        elements::ensure_consistent(is_json, "its nodes do not form a document")?;
         let reached =
             self.tree().check().map_err(|_| "its counts or its indexes of names are wrong")?;
-        elements::require(reached == self.places.len(), "it has a node outside of the document")
+        elements::ensure_consistent(
+            reached == self.places.len(),
+            "it has a node outside of the document",
+        )
     }
 }
 
@@ -33,8 +36,8 @@ impl Tree<NodeCursor<'_>> {
                 require_well_formed(
                     reached.insert(node.number) && node.number.0 >> 1 < tree.totals.created,
                 )?;
-                let mut text = if node.kind.has_values() { node.text } else { &[] };
-                while let Some((_, child)) = take_reference(&mut text)? {
+                let mut text = if node.kind.is_array_or_object() { node.text } else { &[] };
+                while let Some((_, child)) = consume_next_reference(&mut text)? {
                     tops.push(child);
                 }
                 if node.kind == ContainerKind::Array && node.height > 0 {
@@ -45,7 +48,7 @@ impl Tree<NodeCursor<'_>> {
                 }
                 Ok(())
             })?;
-            let container = self.container(top)?;
+            let container = self.read_container(top)?;
             self.check_entries(&container)?;
             tops.extend(container.names);
         }
@@ -57,9 +60,9 @@ impl Tree<NodeCursor<'_>> {
         let mut string = Vec::new();
         self.for_each_node(container.top, &mut |tree, node| {
             for entry in node.entries()?.iter().filter(|_| node.height == 0) {
-                length += u64::from(node.kind.has_values());
+                length += u64::from(node.kind.is_array_or_object());
                 if node.kind == ContainerKind::Object {
-                    let found = tree.find(container, scan::split_name(entry.text)?.0)?;
+                    let found = tree.find(container, scan::split_member_name(entry.text)?.0)?;
                     require_well_formed(
                         found.is_some_and(|(key, _)| key == entry.key && key < container.next_key),
                     )?;

@@ -34,7 +34,7 @@ impl<'k> JsonChangeCommands<'k> {
         JsonChangeCommands { key, commands: (room > 0).then(Vec::new), room }
     }
 
-    pub(super) fn add(
+    pub(super) fn record_change(
         &mut self,
         name: &str,
         places: &[JsonPathSegment<'_>],

@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use super::build::LONGEST_INLINE;
+use super::build::MAX_INLINE_VALUE_LENGTH;
 use super::node::{Container, ContainerKind, require_well_formed};
 use super::{
     ChildValue, JsonChangeCommands, JsonNodeSink, JsonNodeSource, JsonPathSegment, MAX_DEPTH,
@@ -21,7 +21,7 @@ const ITEMS_OF_COMMAND: usize = 1024;
 
 /// Describes which part of a container was loaded as text for a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LoadedPortion {
+pub enum LoadedContainerPart {
     Whole,
     /// Only part of the container was loaded: selected members of an object, consecutive array
     /// items starting at this index, or the end of a string. Each loaded child is complete.
@@ -54,7 +54,7 @@ impl<N: JsonNodeSource + JsonNodeSink> Tree<N> {
     pub fn apply_diff<'t>(
         &mut self,
         (container, path): (Container, Vec<JsonPathSegment<'t>>),
-        excerpt: &LoadedPortion,
+        excerpt: &LoadedContainerPart,
         texts: Texts<'t>,
         description: &mut JsonChangeCommands<'_>,
     ) -> Result<(), N::Error> {
@@ -66,7 +66,7 @@ impl<'t, N: JsonNodeSource + JsonNodeSink> Difference<'_, '_, 't, N> {
     fn update(
         &mut self,
         container: Container,
-        excerpt: &LoadedPortion,
+        excerpt: &LoadedContainerPart,
         (old, new): Texts<'t>,
     ) -> Result<(), N::Error> {
         require_well_formed(
@@ -75,7 +75,7 @@ impl<'t, N: JsonNodeSource + JsonNodeSink> Difference<'_, '_, 't, N> {
         )?;
         self.tree.nodes.count(old.len() + new.len())?;
         match (excerpt, container.kind) {
-            (LoadedPortion::Trimmed(kept), _) => self.trim(container, kept),
+            (LoadedContainerPart::Trimmed(kept), _) => self.trim(container, kept),
             _ if old == new => Ok(()),
             (_, ContainerKind::Array) => self.update_array(container, excerpt, (old, new)),
             (_, ContainerKind::Object) => self.update_object(container, excerpt, (old, new)),
@@ -84,7 +84,7 @@ impl<'t, N: JsonNodeSource + JsonNodeSink> Difference<'_, '_, 't, N> {
     }
 
     fn rebuild(&mut self, container: &Container, text: &[u8]) -> Result<(), N::Error> {
-        self.description.add("JSON.SET", &self.path, &[], &[text]);
+        self.description.record_change("JSON.SET", &self.path, &[], &[text]);
         self.tree.rebuild(container, text)
     }
 
@@ -92,7 +92,12 @@ impl<'t, N: JsonNodeSource + JsonNodeSink> Difference<'_, '_, 't, N> {
         if kept.is_empty() {
             return self.rebuild(&array, b"[]");
         }
-        self.description.add("JSON.ARRTRIM", &self.path, &[kept.start, kept.end - 1], &[]);
+        self.description.record_change(
+            "JSON.ARRTRIM",
+            &self.path,
+            &[kept.start, kept.end - 1],
+            &[],
+        );
         let behind = kept.end..array.length;
         self.tree.remove_items(&mut array, behind)?;
         self.tree.remove_items(&mut array, 0..kept.start)
@@ -103,34 +108,33 @@ impl<'t, N: JsonNodeSource + JsonNodeSink> Difference<'_, '_, 't, N> {
         mut string: Container,
         (old, new): Texts<'t>,
     ) -> Result<(), N::Error> {
-        let Some(suffix) = scan::without_quotes(new)?.strip_prefix(scan::without_quotes(old)?)
-        else {
+        let Some(suffix) = scan::strip_quotes(new)?.strip_prefix(scan::strip_quotes(old)?) else {
             return self.rebuild(&string, new);
         };
-        self.description.add(
+        self.description.record_change(
             "JSON.STRAPPEND",
             &self.path,
             &[],
             &[&[b"\"", suffix, b"\""].concat()],
         );
-        self.tree.extend_string(&mut string, suffix)
+        self.tree.append_to_string(&mut string, suffix)
     }
 
     fn update_array(
         &mut self,
         mut array: Container,
-        excerpt: &LoadedPortion,
+        excerpt: &LoadedContainerPart,
         texts: Texts<'t>,
     ) -> Result<(), N::Error> {
-        let old = scan::children(texts.0)?;
-        let new = scan::children(texts.1)?;
+        let old = scan::split_children(texts.0)?;
+        let new = scan::split_children(texts.1)?;
         let (changes, count) = compare_items(&old, &new);
         // Replace an emptied array as a whole, because a `JSON.DEL` of the root's last child would
         // delete the key on a replica.
         if old.len() as u64 == array.length && (new.is_empty() || are_many(count, texts.1)) {
             return self.rebuild(&array, texts.1);
         }
-        let start = if let LoadedPortion::Children(start) = excerpt { *start } else { 0 };
+        let start = if let LoadedContainerPart::Children(start) = excerpt { *start } else { 0 };
         for change in changes {
             match change {
                 ItemChange::Remove { at, count } => {
@@ -142,17 +146,22 @@ impl<'t, N: JsonNodeSource + JsonNodeSink> Difference<'_, '_, 't, N> {
                 ItemChange::Insert(range) => {
                     let indexes = (start + range.start as u64..).step_by(ITEMS_OF_COMMAND);
                     for (index, items) in indexes.zip(new[range].chunks(ITEMS_OF_COMMAND)) {
-                        self.description.add("JSON.ARRINSERT", &self.path, &[index], items);
+                        self.description.record_change(
+                            "JSON.ARRINSERT",
+                            &self.path,
+                            &[index],
+                            items,
+                        );
                         self.tree.insert_items(&mut array, index, items)?;
                     }
                 }
                 ItemChange::Update(at, texts) => {
                     let index = start + at as u64;
-                    let child = self.tree.item(&array, index)?;
+                    let child = self.tree.read_array_item(&array, index)?;
                     if !self.update_child(
                         JsonPathSegment::Item(index),
                         &child,
-                        &LoadedPortion::Whole,
+                        &LoadedContainerPart::Whole,
                         texts,
                     )? {
                         self.tree.replace(&mut array, (index, b""), texts.1)?;
@@ -166,7 +175,7 @@ impl<'t, N: JsonNodeSource + JsonNodeSink> Difference<'_, '_, 't, N> {
     fn update_object(
         &mut self,
         mut object: Container,
-        excerpt: &LoadedPortion,
+        excerpt: &LoadedContainerPart,
         texts: Texts<'t>,
     ) -> Result<(), N::Error> {
         let old = members(texts.0)?;
@@ -185,17 +194,21 @@ impl<'t, N: JsonNodeSource + JsonNodeSink> Difference<'_, '_, 't, N> {
             }
         }
         let has_all = old.len() as u64 == object.length;
-        let is_whole = has_all && *excerpt != LoadedPortion::Sparse;
+        let is_whole = has_all && *excerpt != LoadedContainerPart::Sparse;
         let is_reordered = added.iter().any(|(name, _)| removed.contains(name));
         require_well_formed(is_whole || !is_reordered)?;
         let count = added.len() + changed.len() + removed.len();
         if is_reordered || (has_all && new.is_empty()) || (is_whole && are_many(count, texts.1)) {
             return self.rebuild(&object, texts.1);
         }
-        let inner = if *excerpt == LoadedPortion::Sparse { excerpt } else { &LoadedPortion::Whole };
+        let inner = if *excerpt == LoadedContainerPart::Sparse {
+            excerpt
+        } else {
+            &LoadedContainerPart::Whole
+        };
         for (name, texts) in changed {
             let (key, entry) = self.tree.find(&object, name)?.ok_or(MalformedNode)?;
-            let child = self.tree.child(entry, name.len() + 1)?;
+            let child = self.tree.read_child_value(entry, name.len() + 1)?;
             if !self.update_child(JsonPathSegment::Member(name.into()), &child, inner, texts)? {
                 self.tree.replace(&mut object, (key, name), texts.1)?;
             }
@@ -219,14 +232,15 @@ impl<'t, N: JsonNodeSource + JsonNodeSink> Difference<'_, '_, 't, N> {
         &mut self,
         place: JsonPathSegment<'t>,
         child: &ChildValue,
-        excerpt: &LoadedPortion,
+        excerpt: &LoadedContainerPart,
         (old, new): Texts<'t>,
     ) -> Result<bool, N::Error> {
         let kind = ContainerKind::from_json_text(new);
-        let is_sparse = *excerpt == LoadedPortion::Sparse && kind == Some(ContainerKind::Object);
+        let is_sparse =
+            *excerpt == LoadedContainerPart::Sparse && kind == Some(ContainerKind::Object);
         match child {
             ChildValue::Long(it)
-                if kind == Some(it.kind) && (is_sparse || new.len() > LONGEST_INLINE) =>
+                if kind == Some(it.kind) && (is_sparse || new.len() > MAX_INLINE_VALUE_LENGTH) =>
             {
                 self.path.push(place);
                 self.update(*it, excerpt, (old, new))?;
@@ -242,7 +256,7 @@ impl<'t, N: JsonNodeSource + JsonNodeSink> Difference<'_, '_, 't, N> {
 
     fn describe(&mut self, command: &str, child: JsonPathSegment<'t>, values: &[&[u8]]) {
         self.path.push(child);
-        self.description.add(command, &self.path, &[], values);
+        self.description.record_change(command, &self.path, &[], values);
         self.path.pop();
     }
 }
@@ -255,7 +269,7 @@ fn are_many(changes: usize, text: &[u8]) -> bool {
 type Member<'t> = (&'t [u8], &'t [u8]);
 
 fn members(text: &[u8]) -> Result<Vec<Member<'_>>, MalformedNode> {
-    scan::children(text)?.into_iter().map(scan::split_name).collect()
+    scan::split_children(text)?.into_iter().map(scan::split_member_name).collect()
 }
 
 /// Diffs two arrays, returning the edits and the number of items affected. The diff is minimal if

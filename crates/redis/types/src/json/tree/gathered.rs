@@ -4,24 +4,24 @@
 use std::ops::Range;
 
 use super::node::{NodeNumber, require_well_formed};
-use super::{DocumentTotals, JsonNodeSource, JsonWorkMeter, MalformedNode, Tree};
+use super::{DocumentCounters, JsonNodeSource, JsonWorkMeter, MalformedNode, Tree};
 use crate::elements::{CollectionId, CollectionPart, ElementRef};
 
 pub struct DocumentAssembler {
-    totals: DocumentTotals,
+    totals: DocumentCounters,
     bytes: Vec<u8>,
     /// Each node's [sort key](NodeNumber::sort_key) and its range within `bytes`.
     pub(super) places: Vec<(u64, Range<usize>)>,
 }
 
 impl DocumentAssembler {
-    /// Returns the key range to scan for the nodes that [`text`](DocumentAssembler::text) needs.
+    /// Returns the key range to scan for the nodes that [`text`](DocumentAssembler::assemble_json) needs.
     pub fn text_key_range(id: CollectionId) -> Range<Vec<u8>> {
         id.element_key(CollectionPart::Nodes, &[])
             ..id.element_key(CollectionPart::Nodes, NodeNumber::END_OF_TEXT)
     }
 
-    pub fn new(totals: DocumentTotals) -> DocumentAssembler {
+    pub fn new(totals: DocumentCounters) -> DocumentAssembler {
         DocumentAssembler {
             totals,
             bytes: Vec::with_capacity(DocumentAssembler::required_memory(totals)),
@@ -31,7 +31,7 @@ impl DocumentAssembler {
 
     /// Returns the number of bytes that [`new`](DocumentAssembler::new) allocates. This is enough
     /// for the worst case, an array of single digits.
-    pub fn required_memory(totals: DocumentTotals) -> usize {
+    pub fn required_memory(totals: DocumentCounters) -> usize {
         totals.length + totals.length * 5 / 8
     }
 
@@ -44,9 +44,9 @@ impl DocumentAssembler {
         }
     }
 
-    pub fn text(&mut self) -> Result<Vec<u8>, MalformedNode> {
+    pub fn assemble_json(&mut self) -> Result<Vec<u8>, MalformedNode> {
         self.places.sort_unstable_by_key(|(order, _)| *order);
-        self.tree().text()
+        self.tree().read_json_text()
     }
 
     pub(super) fn tree(&self) -> Tree<NodeCursor<'_>> {
@@ -55,7 +55,7 @@ impl DocumentAssembler {
 }
 
 impl<N: JsonNodeSource> Tree<N> {
-    pub fn text(&mut self) -> Result<Vec<u8>, N::Error> {
+    pub fn read_json_text(&mut self) -> Result<Vec<u8>, N::Error> {
         self.nodes.count(self.totals.length)?;
         // Reserve two extra bytes for callers that add brackets or a record header.
         let mut text = Vec::with_capacity(self.totals.length + 2);

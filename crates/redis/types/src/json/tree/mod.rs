@@ -36,7 +36,7 @@ use aryavarth::ValueTag;
 pub(crate) use self::build::split_if_canonical;
 pub use self::build::split_into_nodes;
 pub use self::description::{JsonChangeCommands, JsonPathSegment};
-pub use self::difference::LoadedPortion;
+pub use self::difference::LoadedContainerPart;
 pub use self::gathered::DocumentAssembler;
 pub(crate) use self::node::is_valid_element;
 pub use self::node::{Container, ContainerKind, NodeNumber};
@@ -80,30 +80,30 @@ pub trait JsonNodeSink: JsonWorkMeter {
 /// modified and must be discarded.
 pub struct Tree<N> {
     pub nodes: N,
-    pub totals: DocumentTotals,
+    pub totals: DocumentCounters,
 }
 
 /// Counters for a whole JSON document, stored in its key's record. The text length is saved as the
 /// body length in the [`ModuleValueHeader`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct DocumentTotals {
+pub struct DocumentCounters {
     /// The length of the document's text, in bytes.
     pub length: usize,
     /// Number of nodes that were ever created.
     created: u64,
 }
 
-impl DocumentTotals {
+impl DocumentCounters {
     /// Parses the collection ID and counters from a record. Returns `None` unless it is a valid
     /// JSON document root.
-    pub fn from_record(tag: ValueTag, value: &[u8]) -> Option<(CollectionId, DocumentTotals)> {
+    pub fn from_record(tag: ValueTag, value: &[u8]) -> Option<(CollectionId, DocumentCounters)> {
         if !is_module(tag) || !is_root(tag) || value.first() != Some(&Json::INFO.number) {
             return None;
         }
         let ModuleValueHeader { body_length: length, mut state, .. } =
             ModuleValueHeader::from_root(value)?;
         let created = read_varint(&mut state).filter(|_| state.is_empty())?;
-        Some((CollectionId::from_root(value)?, DocumentTotals { length, created }))
+        Some((CollectionId::from_root(value)?, DocumentCounters { length, created }))
     }
 
     pub fn encode_root(self, id: CollectionId) -> Vec<u8> {

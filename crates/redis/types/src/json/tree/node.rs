@@ -25,12 +25,12 @@ use crate::packing::{read_bytes, read_length, read_varint, write_varint};
 
 /// The byte that starts a container reference. It is unambiguous because compact JSON contains no
 /// control characters.
-pub(super) const REFERENCE: u8 = 1;
+pub(super) const CONTAINER_REFERENCE_MARKER: u8 = 1;
 const TOP: u8 = 8;
 const MAX_HEIGHT: u8 = 20;
 const COUNTER_BITS: u32 = 48;
 /// An object with more members than this gets a name index, unless it fits in a single node.
-pub(super) const MAX_UNINDEXED: u64 = 8;
+pub(super) const MAX_UNINDEXED_MEMBERS: u64 = 8;
 
 /// Identifies a node within a document. The lowest bit marks name index nodes, and the other bits
 /// hold an allocation counter.
@@ -93,13 +93,13 @@ impl ContainerKind {
     /// Appends the closing delimiter to `text`, removing the comma after the last entry of an array
     /// or object.
     pub fn write_closing_delimiter(self, text: &mut Vec<u8>) {
-        text.pop_if(|last| self.has_values() && *last == b',');
+        text.pop_if(|last| self.is_array_or_object() && *last == b',');
         text.push(self.delimiters()[1]);
     }
 
     /// Returns whether this kind's entries are comma-terminated JSON values, as in arrays and
     /// objects.
-    pub(super) fn has_values(self) -> bool {
+    pub(super) fn is_array_or_object(self) -> bool {
         matches!(self, ContainerKind::Array | ContainerKind::Object)
     }
 
@@ -232,7 +232,7 @@ impl<'b> Node<'b> {
 
     /// Returns the position of `key` among the entries, and the key to search for in that child.
     /// For an array, `key` is an item index.
-    pub fn locate(&self, entries: &[NodeEntry<'_>], mut key: u64) -> (usize, u64) {
+    pub fn locate_key(&self, entries: &[NodeEntry<'_>], mut key: u64) -> (usize, u64) {
         let at = match (self.kind, self.height) {
             (ContainerKind::Array, 0) => entries.len().min(key as usize),
             (ContainerKind::Array, _) => {
@@ -254,10 +254,10 @@ impl<'b> Node<'b> {
             (ContainerKind::Names, _) => return Ok(0),
             (_, None) => 0,
             // The closing bracket replaces the last comma.
-            (kind, Some(_)) => 2 - usize::from(kind.has_values() && !self.table.is_empty()),
+            (kind, Some(_)) => 2 - usize::from(kind.is_array_or_object() && !self.table.is_empty()),
         };
         let mut rest = self.text;
-        while let Some((before, _)) = take_reference(&mut rest)? {
+        while let Some((before, _)) = consume_next_reference(&mut rest)? {
             share += before.len();
         }
         Ok(share + rest.len())
@@ -296,10 +296,10 @@ pub(super) fn encode(
 
 /// Consumes `text` through the next container reference. Returns the preceding text and the
 /// referenced node.
-pub(super) fn take_reference<'t>(
+pub(super) fn consume_next_reference<'t>(
     text: &mut &'t [u8],
 ) -> Result<Option<(&'t [u8], NodeNumber)>, MalformedNode> {
-    let Some(at) = memchr::memchr(REFERENCE, text) else { return Ok(None) };
+    let Some(at) = memchr::memchr(CONTAINER_REFERENCE_MARKER, text) else { return Ok(None) };
     let before = &text[..at];
     let rest = &text[at + 1..];
     let (digits, rest) = rest.split_at(rest.iter().take_while(|it| it.is_ascii_digit()).count());
@@ -310,7 +310,7 @@ pub(super) fn take_reference<'t>(
 }
 
 /// Returns the 24-bit hash under which a member name is indexed.
-pub(super) fn hash(name: &[u8]) -> u64 {
+pub(super) fn hash_member_name(name: &[u8]) -> u64 {
     xxh3_64(name) >> 40
 }
 

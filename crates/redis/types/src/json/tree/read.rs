@@ -3,8 +3,8 @@
 use std::ops::Range;
 
 use super::node::{
-    Container, ContainerKind, Node, NodeEntry, NodeNumber, hash, require_well_formed,
-    take_reference,
+    Container, ContainerKind, Node, NodeEntry, NodeNumber, consume_next_reference,
+    hash_member_name, require_well_formed,
 };
 use super::{JsonNodeSource, MAX_DEPTH, MalformedNode, Tree, scan};
 use crate::packing::read_varint;
@@ -22,23 +22,29 @@ pub(super) type OwnedEntry = (u64, Vec<u8>);
 type Visit<'v, N, E> = dyn FnMut(&mut Tree<N>, &Node<'_>) -> Result<(), E> + 'v;
 
 impl<N: JsonNodeSource> Tree<N> {
-    pub fn container(&mut self, top: NodeNumber) -> Result<Container, N::Error> {
+    pub fn read_container(&mut self, top: NodeNumber) -> Result<Container, N::Error> {
         Ok(Node::parse(top, &self.nodes.read(top)?)?.container.ok_or(MalformedNode)?)
     }
 
-    pub fn member(
+    pub fn read_member(
         &mut self,
         object: &Container,
         name: &[u8],
     ) -> Result<Option<ChildValue>, N::Error> {
-        self.find(object, name)?.map(|(_, entry)| self.child(entry, name.len() + 1)).transpose()
+        self.find(object, name)?
+            .map(|(_, entry)| self.read_child_value(entry, name.len() + 1))
+            .transpose()
     }
 
     /// Returns the array item at `index`, which must be in bounds.
-    pub fn item(&mut self, array: &Container, index: u64) -> Result<ChildValue, N::Error> {
+    pub fn read_array_item(
+        &mut self,
+        array: &Container,
+        index: u64,
+    ) -> Result<ChildValue, N::Error> {
         let entry =
             self.read_leaf(array.top, index, |from| from.first().map(|it| it.text.to_vec()))?;
-        self.child(entry.ok_or(MalformedNode)?, 0)
+        self.read_child_value(entry.ok_or(MalformedNode)?, 0)
     }
 
     /// Returns the items in `range` as JSON array text. The range must be in bounds.
@@ -66,7 +72,7 @@ impl<N: JsonNodeSource> Tree<N> {
     pub fn member_names_as_json(&mut self, object: &Container) -> Result<Vec<u8>, N::Error> {
         let mut text = vec![b'{'];
         self.for_each_entry(object.top, |entry| {
-            text.extend(scan::split_name(entry.text)?.0.iter().chain(b":0,"));
+            text.extend(scan::split_member_name(entry.text)?.0.iter().chain(b":0,"));
             Ok(())
         })?;
         ContainerKind::Object.write_closing_delimiter(&mut text);
@@ -107,7 +113,7 @@ impl<N: JsonNodeSource> Tree<N> {
         depth: usize,
         into: &mut Vec<u8>,
     ) -> Result<(), N::Error> {
-        while let Some((before, top)) = take_reference(&mut text)? {
+        while let Some((before, top)) = consume_next_reference(&mut text)? {
             self.append(before, into)?;
             self.write_json_at(top, depth, into)?;
         }
@@ -125,15 +131,15 @@ impl<N: JsonNodeSource> Tree<N> {
     }
 
     /// Returns the value at byte offset `start` of a leaf entry, resolving a container reference.
-    pub(super) fn child(
+    pub(super) fn read_child_value(
         &mut self,
         mut entry: Vec<u8>,
         start: usize,
     ) -> Result<ChildValue, N::Error> {
         require_well_formed(entry.pop() == Some(b',') && start < entry.len())?;
         entry.drain(..start);
-        match take_reference(&mut &entry[..])? {
-            Some((_, top)) => self.container(top).map(ChildValue::Long),
+        match consume_next_reference(&mut &entry[..])? {
+            Some((_, top)) => self.read_container(top).map(ChildValue::Long),
             None => Ok(ChildValue::Short(entry)),
         }
     }
@@ -153,7 +159,7 @@ impl<N: JsonNodeSource> Tree<N> {
             })?;
             return Ok(found);
         };
-        for key in self.keys_with_hash(index, hash(name))? {
+        for key in self.keys_with_hash(index, hash_member_name(name))? {
             let entry = self.get(object.top, key)?.ok_or(MalformedNode)?;
             if entry.starts_with(name) {
                 return Ok(Some((key, entry)));
@@ -192,7 +198,7 @@ impl<N: JsonNodeSource> Tree<N> {
             let node = Node::parse(number, &bytes)?;
             require_well_formed(node.height < above)?;
             let entries = node.entries()?;
-            let (at, below) = node.locate(&entries, key);
+            let (at, below) = node.locate_key(&entries, key);
             if node.height == 0 {
                 return Ok(take(&entries[at..]));
             }

@@ -32,13 +32,13 @@ pub(super) fn string_length(text: &[u8]) -> Option<usize> {
 }
 
 /// Splits `text` into the leading member name and everything after its colon.
-pub(super) fn split_name(text: &[u8]) -> Result<(&[u8], &[u8]), MalformedNode> {
+pub(super) fn split_member_name(text: &[u8]) -> Result<(&[u8], &[u8]), MalformedNode> {
     let (name, rest) = text.split_at(string_length(text).ok_or(MalformedNode)?);
     Ok((name, rest.strip_prefix(b":").ok_or(MalformedNode)?))
 }
 
 /// Splits an array's text into items, or an object's text into members.
-pub(super) fn children(text: &[u8]) -> Result<Vec<&[u8]>, MalformedNode> {
+pub(super) fn split_children(text: &[u8]) -> Result<Vec<&[u8]>, MalformedNode> {
     let mut rest = text.get(1..).ok_or(MalformedNode)?;
     let mut children = Vec::new();
     while rest.len() > 1 {
@@ -49,7 +49,7 @@ pub(super) fn children(text: &[u8]) -> Result<Vec<&[u8]>, MalformedNode> {
     Ok(children)
 }
 
-pub(super) fn without_quotes(text: &[u8]) -> Result<&[u8], MalformedNode> {
+pub(super) fn strip_quotes(text: &[u8]) -> Result<&[u8], MalformedNode> {
     if let [b'"', inner @ .., b'"'] = text { Ok(inner) } else { Err(MalformedNode) }
 }
 

@@ -54,7 +54,10 @@ fn distribute<'e, 't>(
 }
 
 impl<N: JsonNodeSink> Tree<N> {
-    pub(super) fn allocate(&mut self, kind: ContainerKind) -> Result<NodeNumber, MalformedNode> {
+    pub(super) fn allocate_node(
+        &mut self,
+        kind: ContainerKind,
+    ) -> Result<NodeNumber, MalformedNode> {
         let number = NodeNumber::new(self.totals.created, kind)?;
         self.totals.created += 1;
         Ok(number)
@@ -75,7 +78,7 @@ impl<N: JsonNodeSink> Tree<N> {
 
     /// Writes `entries` into non-top nodes that replace `old`, and returns the links to store in
     /// their parent.
-    pub(super) fn write_level(
+    pub(super) fn write_tree_level(
         &mut self,
         (kind, height): (ContainerKind, u8),
         mut old: Option<NodeNumber>,
@@ -84,7 +87,7 @@ impl<N: JsonNodeSink> Tree<N> {
     ) -> Result<Vec<NodeEntry<'static>>, N::Error> {
         let mut links = Vec::new();
         for entries in distribute(entries, kind.capacity(height), fill) {
-            let child = old.take().map_or_else(|| self.allocate(kind), Ok)?;
+            let child = old.take().map_or_else(|| self.allocate_node(kind), Ok)?;
             self.write(child, &node::encode((kind, height), None, entries))?;
             let key =
                 if kind == ContainerKind::Array { count_items(entries) } else { entries[0].key };
@@ -104,7 +107,7 @@ impl<N: JsonNodeSink> Tree<N> {
         let kind = container.kind;
         let height = if entries.is_empty() { 0 } else { height };
         if distribute(entries, kind.capacity(height), fill).nth(1).is_some() {
-            let links = self.write_level((kind, height), None, entries, fill)?;
+            let links = self.write_tree_level((kind, height), None, entries, fill)?;
             return self.write_top_node(container, height + 1, &links, SplitStrategy::Even);
         }
         if kind == ContainerKind::Array {
@@ -147,7 +150,7 @@ impl<N: JsonNodeSource + JsonNodeSink> Tree<N> {
         removed: &mut RemovedEntries,
     ) -> Result<(Vec<NodeEntry<'e>>, Option<SplitStrategy>), N::Error> {
         let mut entries = node.entries()?;
-        let (at, key) = node.locate(&entries, splice.key);
+        let (at, key) = node.locate_key(&entries, splice.key);
         if node.height == 0 {
             let fill = if at == entries.len() { SplitStrategy::Dense } else { SplitStrategy::Even };
             removed.count = splice.remove.min(entries.len() - at);
@@ -164,7 +167,7 @@ impl<N: JsonNodeSource + JsonNodeSink> Tree<N> {
         };
         self.subtract_node_length(&child)?;
         let mut links =
-            self.write_level((node.kind, child.height), Some(link.child), &below, fill)?;
+            self.write_tree_level((node.kind, child.height), Some(link.child), &below, fill)?;
         if let Some(first) = links.first_mut().filter(|_| node.kind != ContainerKind::Array) {
             // Keep the old lower bound, which is still valid after a removal, so that the branch
             // need not be rewritten.

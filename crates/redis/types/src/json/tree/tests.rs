@@ -30,7 +30,7 @@ impl JsonNodeSink for &mut Nodes {
     }
 }
 
-fn check(nodes: &Nodes, totals: DocumentTotals) -> Result<(), &'static str> {
+fn check(nodes: &Nodes, totals: DocumentCounters) -> Result<(), &'static str> {
     let id = CollectionId::new(Slot::for_key(b"k"), 1);
     let mut gathered = DocumentAssembler::new(totals);
     for (number, value) in nodes {
@@ -79,11 +79,11 @@ fn malformed_nodes_cause_no_panic() {
         node[at] = random.u8(..=most);
         let _ = check(&nodes, totals);
         let mut tree = Tree { nodes: &mut nodes, totals };
-        if let Ok(top) = tree.container(NodeNumber::FIRST) {
+        if let Ok(top) = tree.read_container(NodeNumber::FIRST) {
             let description = &mut JsonChangeCommands::new(b"k", 1000);
             let _ = tree.apply_diff(
                 (top, Vec::new()),
-                &LoadedPortion::Whole,
+                &LoadedContainerPart::Whole,
                 (&old, &new),
                 description,
             );
@@ -105,7 +105,7 @@ fn non_canonical_text_stays_in_one_record() {
 fn a_name_that_redis_may_read_differently_has_no_path() {
     let has_path = |name: &str| {
         let mut description = JsonChangeCommands::new(b"k", 1000);
-        description.add(
+        description.record_change(
             "JSON.DEL",
             &[JsonPathSegment::Member(serde_json::to_vec(name).unwrap().into())],
             &[],
@@ -122,15 +122,16 @@ fn names_with_the_same_hash_are_distinct() {
     let mut seen = BTreeMap::new();
     let mut nodes = Nodes::new();
     let mut names = (0..100_000).map(|it| format!("\"n{it}\"").into_bytes());
-    let (one, other) =
-        names.find_map(|it| Some((seen.insert(node::hash(&it), it.clone())?, it))).unwrap();
+    let (one, other) = names
+        .find_map(|it| Some((seen.insert(node::hash_member_name(&it), it.clone())?, it)))
+        .unwrap();
     let totals = Tree::build(&mut nodes, &document(100)).unwrap();
     let mut tree = Tree { nodes: &mut nodes, totals };
-    let mut top = tree.container(NodeNumber::FIRST).unwrap();
+    let mut top = tree.read_container(NodeNumber::FIRST).unwrap();
     tree.add_member(&mut top, &one, b"1").unwrap();
     tree.add_member(&mut top, &other, b"2").unwrap();
     assert_eq!(check(tree.nodes, tree.totals), Ok(()));
     tree.remove_member(&mut top, &one).unwrap();
-    assert!(tree.member(&top, &one).unwrap().is_none());
+    assert!(tree.read_member(&top, &one).unwrap().is_none());
     assert_eq!(check(tree.nodes, tree.totals), Ok(()));
 }

@@ -48,7 +48,7 @@ const GROUPS_4: LayoutPart = Each(&[Text, N, N, N, PENDING, ACTIVE_CONSUMERS, Ea
 const PRODUCERS: LayoutPart = Each(&[Text, Each(&[Text, N, N])]);
 
 /// Returns the layout of the RDB type `number`, or `None` if the type is unknown.
-pub(super) fn layout_of_type(number: u8) -> Option<&'static [LayoutPart]> {
+pub(super) fn layout_for_type(number: u8) -> Option<&'static [LayoutPart]> {
     Some(match number {
         kind::STRING
         | kind::HASH_ZIPMAP
@@ -62,13 +62,13 @@ pub(super) fn layout_of_type(number: u8) -> Option<&'static [LayoutPart]> {
         | kind::EXPIRING_HASH_LISTPACK_OLD => STRING,
         kind::LIST | kind::SET | kind::LIST_OF_ZIPLISTS => STRINGS,
         kind::LIST_OF_LISTPACKS => &[Each(&[N, Text])],
-        kind::SORTED_SET_OF_TEXT => &[Each(&[Text, Score])],
+        kind::SORTED_SET_TEXT_SCORES => &[Each(&[Text, Score])],
         kind::SORTED_SET => &[Each(&[Text, Bytes(8)])],
         kind::HASH => &[Each(&[Text, Text])],
         kind::EXPIRING_HASH_OLD => &[EXPIRING_FIELDS],
         kind::EXPIRING_HASH => &[TIMESTAMP, EXPIRING_FIELDS],
         kind::EXPIRING_HASH_LISTPACK => &[TIMESTAMP, Text],
-        kind::HASH_OF_VALKEY => &[Each(&[Text, Text, TIMESTAMP])],
+        kind::VALKEY_EXPIRING_HASH => &[Each(&[Text, Text, TIMESTAMP])],
         // The numbers after the nodes are the entry count and the last ID. Redis 7.0 added the
         // first ID, the highest deleted ID and the total number of entries added.
         kind::STREAM_1 => &[NODES, N, N, N, GROUPS_1],

@@ -52,7 +52,7 @@ impl<R: BufRead> RdbInput<R> {
     }
 
     /// Inserts `bytes` at the front of the capture buffer.
-    pub(super) fn prepend(&mut self, bytes: &[u8]) {
+    pub(super) fn prepend_to_capture(&mut self, bytes: &[u8]) {
         self.kept.splice(..0, bytes.iter().copied());
     }
 
@@ -74,7 +74,7 @@ impl<R: BufRead> RdbInput<R> {
             };
             let length = usize::try_from(left).unwrap_or(usize::MAX).min(bytes.len());
             let part = &bytes[..length];
-            self.checksum = crc64::extend(self.checksum, part);
+            self.checksum = crc64::update_checksum(self.checksum, part);
             self.room = self.room.and_then(|room| room.checked_sub(length));
             if self.room.is_some() {
                 self.kept.extend_from_slice(part);
@@ -91,7 +91,7 @@ impl<R: BufRead> RdbInput<R> {
         self.read(length, |_| {})
     }
 
-    pub(super) fn fill(&mut self, bytes: &mut [u8]) -> Result<(), RdbError> {
+    pub(super) fn read_exact(&mut self, bytes: &mut [u8]) -> Result<(), RdbError> {
         let mut end = 0;
         self.read(bytes.len() as u64, |part| {
             bytes[end..end + part.len()].copy_from_slice(part);
@@ -101,7 +101,7 @@ impl<R: BufRead> RdbInput<R> {
 
     pub(super) fn read_array<const N: usize>(&mut self) -> Result<[u8; N], RdbError> {
         let mut bytes = [0; N];
-        self.fill(&mut bytes)?;
+        self.read_exact(&mut bytes)?;
         Ok(bytes)
     }
 
@@ -122,17 +122,17 @@ impl<R: BufRead> RdbInput<R> {
     fn length_after(&mut self, first: u8, more: usize) -> Result<u64, RdbError> {
         let offset = self.offset;
         let mut bytes = [first; LONGEST_LENGTH];
-        self.fill(&mut bytes[1..=more])?;
+        self.read_exact(&mut bytes[1..=more])?;
         Reader::new(&bytes, 0).read_length().ok_or(RdbError::Corrupt { offset })
     }
 
     pub(super) fn skip_string(&mut self) -> Result<(), RdbError> {
-        self.begin_string()?.map_or(Ok(()), |length| self.skip_bytes(length))
+        self.read_string_header()?.map_or(Ok(()), |length| self.skip_bytes(length))
     }
 
     /// Reads a string header and returns the length of the raw bytes that follow. A compressed or
     /// integer-encoded string is consumed entirely and gives `None`.
-    pub(super) fn begin_string(&mut self) -> Result<Option<u64>, RdbError> {
+    pub(super) fn read_string_header(&mut self) -> Result<Option<u64>, RdbError> {
         let offset = self.offset;
         let first = self.read_byte()?;
         let length = match StringEncoding::from_first_byte(first) {

@@ -34,15 +34,15 @@ use aryavarth_resp::Command;
 
 use self::extent::{LayoutPart, N, skip_parts};
 use self::input::RdbInput;
-use self::module_pieces::RestOfBody;
-use self::pieces::UnreadCollection;
+use self::module_pieces::RemainingModuleBody;
+use self::pieces::RemainingCollection;
 use self::stream_pieces::SpooledStream;
-use self::string_pieces::UnreadString;
+use self::string_pieces::RemainingString;
 use super::object::Object;
-use super::read::{self, Dialect};
+use super::read::{self, RdbDialect};
 use super::string::Reader;
 use crate::catalog::IndexEntry;
-use crate::validity::{self, ValueDefect};
+use crate::validity::{self, ValueValidationError};
 
 pub use stream_pieces::SpoolFile;
 pub use unsupported::UnsupportedRdbData;
@@ -110,7 +110,7 @@ pub enum RdbItem {
     Index(IndexEntry),
     Entry(Box<RdbEntry>),
     /// A continuation of the previous entry, when reading
-    /// [in pieces](RdbReader::with_piecewise_reading). Only a key's last piece carries its
+    /// [in pieces](RdbReader::with_chunked_reading). Only a key's last piece carries its
     /// deadline. A stream's last piece contains its counters and no entries.
     More(Box<RdbEntry>),
     Unsupported(UnsupportedRdbData),
@@ -141,7 +141,7 @@ pub enum RdbValue {
     /// The value is malformed, but its end was found, so reading can continue.
     Malformed,
     /// The value was parsed, but breaks a rule of [`validity`].
-    Invalid(ValueDefect),
+    Invalid(ValueValidationError),
 }
 
 impl RdbValue {
@@ -156,7 +156,8 @@ impl RdbValue {
     }
 
     fn validated(object: Object) -> RdbValue {
-        validity::check(&object).map_or_else(RdbValue::Invalid, |()| RdbValue::Object(object))
+        validity::validate_object(&object)
+            .map_or_else(RdbValue::Invalid, |()| RdbValue::Object(object))
     }
 }
 
@@ -167,10 +168,10 @@ pub fn is_rdb_file(start: &[u8]) -> bool {
 
 /// Parses the dialect and version from the first bytes of an RDB file. Types and opcodes have the
 /// same meaning in all versions.
-fn dialect(start: &[u8]) -> Option<(Dialect, u16)> {
+fn dialect(start: &[u8]) -> Option<(RdbDialect, u16)> {
     let (dialect, version) = match start.strip_prefix(b"VALKEY") {
-        Some(rest) => (Dialect::Valkey, rest.get(..3)?),
-        None => (Dialect::Redis, start.strip_prefix(b"REDIS")?.get(..4)?),
+        Some(rest) => (RdbDialect::Valkey, rest.get(..3)?),
+        None => (RdbDialect::Redis, start.strip_prefix(b"REDIS")?.get(..4)?),
     };
     let version = version.iter().try_fold(0, |number, digit| {
         digit.is_ascii_digit().then(|| 10 * number + u16::from(digit - b'0'))
@@ -183,7 +184,7 @@ type CreateSpool = dyn Fn() -> io::Result<Box<dyn SpoolFile>> + Send;
 /// Reads an RDB file.
 pub struct RdbReader<R> {
     input: RdbInput<R>,
-    dialect: Dialect,
+    dialect: RdbDialect,
     has_checksum: bool,
     longest: usize,
     /// Maximum memory for a value, in bytes.
@@ -203,9 +204,9 @@ pub struct RdbReader<R> {
     /// Creates temporary files for large streams. It is set only when reading in pieces is enabled.
     create_spool: Option<Box<CreateSpool>>,
     /// The unread remainder of a collection that is being returned in pieces.
-    rest: Option<UnreadCollection>,
-    rest_of_string: Option<UnreadString>,
-    rest_of_body: Option<RestOfBody>,
+    rest: Option<RemainingCollection>,
+    rest_of_string: Option<RemainingString>,
+    rest_of_body: Option<RemainingModuleBody>,
     spooled: Option<Box<SpooledStream>>,
     has_ended: bool,
 }
@@ -272,7 +273,7 @@ impl<R: BufRead> RdbReader<R> {
     /// Makes the reader return oversized collections and strings in pieces, using
     /// [`RdbItem::More`]. `create_spool` must provide an empty temporary file for each oversized
     /// stream.
-    pub fn with_piecewise_reading<S: SpoolFile + 'static>(
+    pub fn with_chunked_reading<S: SpoolFile + 'static>(
         self,
         create_spool: impl Fn() -> io::Result<S> + Send + 'static,
     ) -> RdbReader<R> {
@@ -318,7 +319,7 @@ impl<R: BufRead> RdbReader<R> {
     /// # Errors
     /// Returns an [`RdbError`] if the file is unreadable or corrupt. The reader is unusable
     /// afterwards.
-    pub fn read(&mut self) -> Result<Option<RdbItem>, RdbError> {
+    pub fn read_item(&mut self) -> Result<Option<RdbItem>, RdbError> {
         if let Some(item) = self.queued.pop_front() {
             return Ok(Some(item));
         }
@@ -326,16 +327,16 @@ impl<R: BufRead> RdbReader<R> {
             return self.read_end();
         }
         if let Some(rest) = self.rest.take() {
-            return Ok(Some(RdbItem::More(Box::new(self.next_collection_piece(rest)?))));
+            return Ok(Some(RdbItem::More(Box::new(self.read_next_collection_chunk(rest)?))));
         }
         if let Some(rest) = self.rest_of_string.take() {
-            return Ok(Some(RdbItem::More(Box::new(self.next_string_piece(rest)?))));
+            return Ok(Some(RdbItem::More(Box::new(self.read_next_string_chunk(rest)?))));
         }
         if let Some(rest) = self.rest_of_body.take() {
-            return Ok(Some(RdbItem::More(Box::new(self.next_module_piece(rest)?))));
+            return Ok(Some(RdbItem::More(Box::new(self.read_next_module_chunk(rest)?))));
         }
         if let Some(spooled) = self.spooled.take() {
-            return Ok(Some(RdbItem::More(Box::new(self.next_stream_piece(spooled)?))));
+            return Ok(Some(RdbItem::More(Box::new(self.read_next_stream_chunk(spooled)?))));
         }
         let mut expires_at = None;
         loop {
@@ -344,12 +345,12 @@ impl<R: BufRead> RdbReader<R> {
                 opcode::END => {
                     self.has_ended = true;
                     self.queued.extend(self.indexes.drain(..));
-                    return self.read();
+                    return self.read_item();
                 }
                 opcode::DATABASE => {
                     let database = RdbItem::Database(self.input.read_length()?);
                     self.queued.extend(self.indexes.drain(..).chain([database]));
-                    return self.read();
+                    return self.read_item();
                 }
                 opcode::LIBRARY => return Ok(Some(RdbItem::Library(self.string()?))),
                 opcode::SECONDS => {
@@ -370,11 +371,11 @@ impl<R: BufRead> RdbReader<R> {
                         return Ok(Some(RdbItem::Unsupported(data)));
                     }
                 }
-                opcode::SLOT_IMPORT if self.dialect == Dialect::Valkey => {
+                opcode::SLOT_IMPORT if self.dialect == RdbDialect::Valkey => {
                     skip_parts(&[LayoutPart::Text, LayoutPart::Each(&[N, N])], &mut self.input)?;
                     return Ok(Some(RdbItem::Unsupported(UnsupportedRdbData::SlotImport)));
                 }
-                opcode::KEY_METADATA if self.dialect == Dialect::Redis => {
+                opcode::KEY_METADATA if self.dialect == RdbDialect::Redis => {
                     let classes = self.input.read_length()?;
                     self.keys_with_metadata += u64::from(classes > 0);
                     for _ in 0..classes {
@@ -402,7 +403,7 @@ impl<R: BufRead> RdbReader<R> {
         // Decode only the first list of indexes, so that memory use stays bounded. Redis saves all
         // indexes in one list.
         if self.indexes.is_empty()
-            && let Some(indexes) = kept.and_then(|bytes| search::read(id, bytes))
+            && let Some(indexes) = kept.and_then(|bytes| search::decode_indexes(id, bytes))
         {
             self.indexes = indexes;
             return Ok(None);
@@ -432,11 +433,11 @@ impl<R: BufRead> RdbReader<R> {
                 && let Some(module_type) = super::module::find_module_type(id)
                 && let Some(loader) = module_type.functions().loader
             {
-                return self.first_module_piece((key, expires_at), id, (module_type, loader));
+                return self.read_first_module_chunk((key, expires_at), id, (module_type, loader));
             }
             return Ok(RdbEntry { key, value: self.module_value(id)?, expires_at });
         }
-        if number == ARRAY && self.dialect == Dialect::Redis {
+        if number == ARRAY && self.dialect == RdbDialect::Redis {
             let key = self.string()?;
             extent::skip_array(&mut self.input)?;
             return Ok(RdbEntry {
@@ -446,10 +447,10 @@ impl<R: BufRead> RdbReader<R> {
             });
         }
         let kind = self.dialect.internal_type_code(number);
-        let parts = kind.and_then(|kind| Some((kind, extent::layout_of_type(kind)?)));
+        let parts = kind.and_then(|kind| Some((kind, extent::layout_for_type(kind)?)));
         let (kind, parts) = parts.ok_or(RdbError::Unknown { number, offset })?;
         let key = self.string()?;
-        self.read_first_piece((key, expires_at), kind, parts)
+        self.read_first_chunk((key, expires_at), kind, parts)
     }
 
     fn module_value(&mut self, id: u64) -> Result<RdbValue, RdbError> {

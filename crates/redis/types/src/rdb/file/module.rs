@@ -24,8 +24,8 @@ pub(super) fn collect_c_strings(mut reader: Reader<'_>) -> Option<BTreeSet<Vec<u
         match reader.read_length()? {
             END => return Some(words),
             SIGNED | UNSIGNED => _ = reader.read_length()?,
-            FLOAT => _ = reader.take(4)?,
-            DOUBLE => _ = reader.take(8)?,
+            FLOAT => _ = reader.read_bytes(4)?,
+            DOUBLE => _ = reader.read_bytes(8)?,
             _ => words.extend(reader.read_string()?.strip_suffix(b"\0").map(Vec::from)),
         }
     }

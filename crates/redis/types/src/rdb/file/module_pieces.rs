@@ -25,7 +25,7 @@ use crate::rdb::{ModuleField, Object};
 use crate::types::ModuleType;
 
 /// The part of a large module value that has not yet been returned to the caller.
-pub(super) struct RestOfBody {
+pub(super) struct RemainingModuleBody {
     key: Vec<u8>,
     expires_at: Option<u64>,
     loader: ChunkLoader,
@@ -64,7 +64,7 @@ fn are_zeros(bytes: &[u8]) -> bool {
 impl<R: BufRead> RdbReader<R> {
     /// Reads the module value that follows the type ID `id`. Returns the whole value if it is
     /// short, and otherwise its first piece.
-    pub(super) fn first_module_piece(
+    pub(super) fn read_first_module_chunk(
         &mut self,
         (key, expires_at): (Vec<u8>, Option<u64>),
         id: u64,
@@ -83,19 +83,20 @@ impl<R: BufRead> RdbReader<R> {
             let value = object.map_or_else(|| RdbValue::in_other_encoding(id), RdbValue::validated);
             return Ok(RdbEntry { key, value, expires_at });
         };
-        let Some((state, start, body_length)) = module::read_spooled(id, &mut reader) else {
+        let Some((state, start, body_length)) = module::read_spooled_value(id, &mut reader) else {
             return Ok(RdbEntry { key, value: RdbValue::in_other_encoding(id), expires_at });
         };
         // Seeking past the end does not extend a file, so write one more byte in case the data ends
         // in a hole.
         spool.write_all(&[0])?;
         spool.rewind()?;
-        let fields = module::fields(ModuleValueHeader { module_type, body_length, state: &state });
+        let fields =
+            module::rdb_fields(ModuleValueHeader { module_type, body_length, state: &state });
         let ranges = fields.into_iter().filter_map(|field| match field {
             ModuleField::Body(range) => Some(range),
             _ => None,
         });
-        self.rest_of_body = Some(RestOfBody {
+        self.rest_of_body = Some(RemainingModuleBody {
             key: key.clone(),
             expires_at,
             loader,
@@ -106,10 +107,13 @@ impl<R: BufRead> RdbReader<R> {
         Ok(RdbEntry { key, value, expires_at: None })
     }
 
-    pub(super) fn next_module_piece(&mut self, mut rest: RestOfBody) -> Result<RdbEntry, RdbError> {
+    pub(super) fn read_next_module_chunk(
+        &mut self,
+        mut rest: RemainingModuleBody,
+    ) -> Result<RdbEntry, RdbError> {
         while let Some(range) = rest.ranges.pop_front() {
             let mut piece =
-                vec![0; range.len().min(self.continuation_limits().bytes.max(1) as usize)];
+                vec![0; range.len().min(self.next_chunk_limits().bytes.max(1) as usize)];
             rest.bytes.read_exact(&mut piece)?;
             if piece.len() < range.len() {
                 rest.ranges.push_front(range.start + piece.len()..range.end);
@@ -157,7 +161,7 @@ impl<R: BufRead> RdbReader<R> {
         let limits = (self.longest, self.memory);
         // A compressed string is decompressed as a whole, so it must fit in memory. Only files
         // written by Redis contain such strings.
-        let (decompressed, mut unread) = match self.input.begin_string()? {
+        let (decompressed, mut unread) = match self.input.read_string_header()? {
             Some(length) => (Vec::new(), length),
             None => {
                 match parse_kept(&mut self.input, limits, |it| {
@@ -174,16 +178,16 @@ impl<R: BufRead> RdbReader<R> {
             self.input.start_capture(0);
             return self.input.skip_bytes(unread).map(|()| Err(Unparsed::TooLong));
         }
-        if fields.spool.is_none() && fields.string_bytes > self.longest_whole() {
+        if fields.spool.is_none() && fields.string_bytes > self.chunking_threshold_bytes() {
             fields.spool = Some(self.create_spool.as_ref().expect("the reader has pieces")()?);
         }
         write_length(&mut fields.encoded, if fields.spool.is_some() { SPOOLED } else { STRING });
         write_length(&mut fields.encoded, length);
         fields.append(&decompressed)?;
         while unread > 0 {
-            let mut piece = vec![0; self.continuation_limits().bytes.clamp(1, unread) as usize];
+            let mut piece = vec![0; self.next_chunk_limits().bytes.clamp(1, unread) as usize];
             self.input.start_capture(0);
-            self.input.fill(&mut piece)?;
+            self.input.read_exact(&mut piece)?;
             fields.append(&piece)?;
             unread -= piece.len() as u64;
         }

@@ -16,7 +16,7 @@ use super::{RdbEntry, RdbError, RdbReader, RdbValue};
 use crate::rdb::read;
 use crate::rdb::stream::StreamLayout;
 use crate::rdb::string::LENGTH_64;
-use crate::validity::ValueDefect;
+use crate::validity::ValueValidationError;
 
 /// The first piece of a value is limited to the maximum value length divided by this number.
 const PART_OF_LONGEST: u64 = 2;
@@ -25,18 +25,18 @@ const PART_OF_MEMORY: u64 = 8;
 const ELEMENT_MEMORY: u64 = 256;
 /// The size limit for each piece of a collection after the first. Each such piece is applied as an
 /// ordinary write, so it must fit in one batch.
-const LATER: PieceLimits = PieceLimits { bytes: 1 << 20, elements: 1000 };
+const LATER: ChunkLimits = ChunkLimits { bytes: 1 << 20, elements: 1000 };
 
 /// The byte and element limits of a piece, which ends with the first element that reaches either
 /// one.
 #[derive(Clone, Copy)]
-pub(super) struct PieceLimits {
+pub(super) struct ChunkLimits {
     pub bytes: u64,
     elements: u64,
 }
 
 /// The part of a collection that is not read yet.
-pub(super) struct UnreadCollection {
+pub(super) struct RemainingCollection {
     key: Vec<u8>,
     expires_at: Option<u64>,
     kind: u8,
@@ -49,20 +49,27 @@ pub(super) struct UnreadCollection {
 
 impl<R: BufRead> RdbReader<R> {
     /// Reads the first piece of a value with the given layout. Usually this is the entire value.
-    pub(super) fn read_first_piece(
+    pub(super) fn read_first_chunk(
         &mut self,
         (key, expires_at): (Vec<u8>, Option<u64>),
         kind: u8,
         parts: &'static [LayoutPart],
     ) -> Result<RdbEntry, RdbError> {
         let has_pieces = self.create_spool.is_some();
-        let size =
-            PieceLimits { bytes: self.longest_whole(), elements: self.memory / ELEMENT_MEMORY };
+        let size = ChunkLimits {
+            bytes: self.chunking_threshold_bytes(),
+            elements: self.memory / ELEMENT_MEMORY,
+        };
         if let Some(layout) = StreamLayout::from_rdb_type(kind).filter(|_| has_pieces) {
-            return self.first_stream_piece((key, expires_at), (kind, layout), &parts[1..], size);
+            return self.read_first_stream_chunk(
+                (key, expires_at),
+                (kind, layout),
+                &parts[1..],
+                size,
+            );
         }
         if kind == read::kind::STRING {
-            return self.first_string_piece((key, expires_at), size.bytes);
+            return self.read_first_string_chunk((key, expires_at), size.bytes);
         }
         let (header, element) = match parts {
             [LayoutPart::Each(element)] if has_pieces => (Vec::new(), *element),
@@ -76,7 +83,7 @@ impl<R: BufRead> RdbReader<R> {
                 return Ok(RdbEntry { key, value, expires_at });
             }
         };
-        let rest = UnreadCollection {
+        let rest = RemainingCollection {
             key,
             expires_at,
             kind,
@@ -87,30 +94,30 @@ impl<R: BufRead> RdbReader<R> {
         self.piece(rest, size)
     }
 
-    pub(super) fn next_collection_piece(
+    pub(super) fn read_next_collection_chunk(
         &mut self,
-        rest: UnreadCollection,
+        rest: RemainingCollection,
     ) -> Result<RdbEntry, RdbError> {
-        self.piece(rest, self.continuation_limits())
+        self.piece(rest, self.next_chunk_limits())
     }
 
     /// Returns the number of bytes above which a value is read in pieces.
-    pub(super) fn longest_whole(&self) -> u64 {
+    pub(super) fn chunking_threshold_bytes(&self) -> u64 {
         (self.longest as u64 / PART_OF_LONGEST).min(self.memory / PART_OF_MEMORY)
     }
 
-    pub(super) fn continuation_limits(&self) -> PieceLimits {
-        PieceLimits { bytes: LATER.bytes.min(self.longest as u64 / PART_OF_LONGEST), ..LATER }
+    pub(super) fn next_chunk_limits(&self) -> ChunkLimits {
+        ChunkLimits { bytes: LATER.bytes.min(self.longest as u64 / PART_OF_LONGEST), ..LATER }
     }
 
     fn piece(
         &mut self,
-        mut rest: UnreadCollection,
-        size: PieceLimits,
+        mut rest: RemainingCollection,
+        size: ChunkLimits,
     ) -> Result<RdbEntry, RdbError> {
         self.input.start_capture(self.longest);
-        let count = consume_piece(&mut self.input, rest.element, &mut rest.count, size)?;
-        self.input.prepend(&[&rest.header[..], &encode_count(count)].concat());
+        let count = consume_chunk(&mut self.input, rest.element, &mut rest.count, size)?;
+        self.input.prepend_to_capture(&[&rest.header[..], &encode_count(count)].concat());
         let value = self.kept_value(|reader| read::read_object(rest.kind, reader));
         if rest.count > 0 && matches!(value, RdbValue::Object(_)) {
             // Withhold the deadline until the last piece. Otherwise the key could expire midway and
@@ -121,7 +128,8 @@ impl<R: BufRead> RdbReader<R> {
         }
         // If the first piece is empty but more elements follow, report the value as malformed.
         // Callers silently skip values that are reported as empty.
-        let is_empty_start = rest.count > 0 && value == RdbValue::Invalid(ValueDefect::Empty);
+        let is_empty_start =
+            rest.count > 0 && value == RdbValue::Invalid(ValueValidationError::Empty);
         let value = if is_empty_start { RdbValue::Malformed } else { value };
         // After an invalid piece, skip the rest of the value.
         (0..rest.count).try_for_each(|_| skip_parts(rest.element, &mut self.input))?;
@@ -131,11 +139,11 @@ impl<R: BufRead> RdbReader<R> {
 
 /// Advances past one piece of elements, subtracts their number from `left`, and returns that
 /// number.
-pub(super) fn consume_piece(
+pub(super) fn consume_chunk(
     input: &mut RdbInput<impl BufRead>,
     element: &[LayoutPart],
     left: &mut u64,
-    size: PieceLimits,
+    size: ChunkLimits,
 ) -> Result<u64, RdbError> {
     let start = input.offset();
     let mut count = 0;

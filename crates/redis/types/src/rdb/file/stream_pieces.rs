@@ -13,7 +13,7 @@ use std::io::{BufRead, BufReader, Read, Seek, Write};
 
 use super::extent::{LayoutPart, NODE, skip_parts};
 use super::input::RdbInput;
-use super::pieces::{PieceLimits, consume_piece, encode_count};
+use super::pieces::{ChunkLimits, consume_chunk, encode_count};
 use super::{RdbEntry, RdbError, RdbReader, RdbValue, Unparsed, parse_kept};
 use crate::rdb::stream::{self, StreamLayout};
 use crate::rdb::{Object, Stream, StreamEntries, read};
@@ -42,20 +42,20 @@ pub(super) struct SpooledStream {
 impl<R: BufRead> RdbReader<R> {
     /// Reads a stream's first piece, or the whole stream if its nodes fit within `size`. `state` is
     /// the layout of the data after the nodes.
-    pub(super) fn first_stream_piece(
+    pub(super) fn read_first_stream_chunk(
         &mut self,
         (key, expires_at): (Vec<u8>, Option<u64>),
         (kind, layout): (u8, StreamLayout),
         state: &[LayoutPart],
-        size: PieceLimits,
+        size: ChunkLimits,
     ) -> Result<RdbEntry, RdbError> {
         let count = self.input.read_length()?;
         let mut left = count;
         self.input.start_capture(self.longest);
-        consume_piece(&mut self.input, NODE, &mut left, size)?;
+        consume_chunk(&mut self.input, NODE, &mut left, size)?;
         if left == 0 {
             skip_parts(state, &mut self.input)?;
-            self.input.prepend(&encode_count(count));
+            self.input.prepend_to_capture(&encode_count(count));
             let value = self.kept_value(|reader| read::read_object(kind, reader));
             return Ok(RdbEntry { key, value, expires_at });
         }
@@ -68,7 +68,7 @@ impl<R: BufRead> RdbReader<R> {
         let mut nodes_left = count;
         let limits = (self.longest, self.memory);
         let parsed = self.next_entries(&mut nodes, &mut nodes_left)?.and_then(|first| {
-            parse_kept(&mut self.input, limits, |it| stream::read_state(it, layout, first))
+            parse_kept(&mut self.input, limits, |it| stream::read_metadata(it, layout, first))
         });
         let (mut counters, entries_left) = match parsed {
             Ok(parsed) => parsed,
@@ -93,7 +93,7 @@ impl<R: BufRead> RdbReader<R> {
     /// if a node is too long.
     fn spool_nodes(&mut self, mut left: u64) -> Result<Option<Spooled>, RdbError> {
         let mut spool = self.create_spool.as_ref().expect("the reader has pieces")()?;
-        let size = self.continuation_limits();
+        let size = self.next_chunk_limits();
         while let Some(nodes) = self.input.finish_capture() {
             spool.write_all(nodes)?;
             if left == 0 {
@@ -101,7 +101,7 @@ impl<R: BufRead> RdbReader<R> {
                 return Ok(Some(RdbInput::new(BufReader::new(spool))));
             }
             self.input.start_capture(self.longest);
-            consume_piece(&mut self.input, NODE, &mut left, size)?;
+            consume_chunk(&mut self.input, NODE, &mut left, size)?;
         }
         (0..left).try_for_each(|_| skip_parts(NODE, &mut self.input)).map(|()| None)
     }
@@ -112,12 +112,12 @@ impl<R: BufRead> RdbReader<R> {
         left: &mut u64,
     ) -> Result<Result<StreamEntries, Unparsed>, RdbError> {
         nodes.start_capture(self.longest);
-        let count = consume_piece(nodes, NODE, left, self.continuation_limits())?;
-        nodes.prepend(&encode_count(count));
+        let count = consume_chunk(nodes, NODE, left, self.next_chunk_limits())?;
+        nodes.prepend_to_capture(&encode_count(count));
         Ok(parse_kept(nodes, (self.longest, self.memory), stream::read_nodes))
     }
 
-    pub(super) fn next_stream_piece(
+    pub(super) fn read_next_stream_chunk(
         &mut self,
         mut rest: Box<SpooledStream>,
     ) -> Result<RdbEntry, RdbError> {

@@ -10,7 +10,7 @@ use super::{RdbEntry, RdbError, RdbReader, RdbValue};
 use crate::rdb::{Object, read};
 
 /// The part of a string that has not been read yet.
-pub(super) struct UnreadString {
+pub(super) struct RemainingString {
     key: Vec<u8>,
     expires_at: Option<u64>,
     /// Number of bytes that have been read.
@@ -21,27 +21,30 @@ pub(super) struct UnreadString {
 impl<R: BufRead> RdbReader<R> {
     /// Reads a string value. When reading in pieces is enabled, an uncompressed string longer than
     /// `longest_whole` bytes yields only its first piece.
-    pub(super) fn first_string_piece(
+    pub(super) fn read_first_string_chunk(
         &mut self,
         (key, expires_at): (Vec<u8>, Option<u64>),
         longest_whole: u64,
     ) -> Result<RdbEntry, RdbError> {
         self.input.start_capture(self.longest);
-        let Some(length) = self.input.begin_string()? else {
+        let Some(length) = self.input.read_string_header()? else {
             let value = self.kept_value(|reader| read::read_object(read::kind::STRING, reader));
             return Ok(RdbEntry { key, value, expires_at });
         };
-        let rest = UnreadString { key, expires_at, offset: 0, length };
+        let rest = RemainingString { key, expires_at, offset: 0, length };
         let is_whole = self.create_spool.is_none() || length <= longest_whole;
-        if is_whole { self.string_piece(rest, length) } else { self.next_string_piece(rest) }
+        if is_whole { self.string_piece(rest, length) } else { self.read_next_string_chunk(rest) }
     }
 
-    pub(super) fn next_string_piece(&mut self, rest: UnreadString) -> Result<RdbEntry, RdbError> {
-        let length = self.continuation_limits().bytes.max(1).min(rest.length - rest.offset);
+    pub(super) fn read_next_string_chunk(
+        &mut self,
+        rest: RemainingString,
+    ) -> Result<RdbEntry, RdbError> {
+        let length = self.next_chunk_limits().bytes.max(1).min(rest.length - rest.offset);
         self.string_piece(rest, length)
     }
 
-    fn string_piece(&mut self, rest: UnreadString, length: u64) -> Result<RdbEntry, RdbError> {
+    fn string_piece(&mut self, rest: RemainingString, length: u64) -> Result<RdbEntry, RdbError> {
         self.input.start_capture(self.longest);
         self.input.skip_bytes(length)?;
         let value = match (self.input.finish_capture(), rest.offset) {
@@ -56,7 +59,7 @@ impl<R: BufRead> RdbReader<R> {
         // Withhold the deadline until the last piece. Otherwise the key could expire midway and be
         // recreated by the next piece.
         let entry = RdbEntry { key: rest.key.clone(), value, expires_at: None };
-        self.rest_of_string = Some(UnreadString { offset, ..rest });
+        self.rest_of_string = Some(RemainingString { offset, ..rest });
         Ok(entry)
     }
 }

@@ -26,7 +26,7 @@ pub enum UnsupportedRdbData {
 impl UnsupportedRdbData {
     pub(super) fn for_module(id: u64, first_number: Option<u64>) -> UnsupportedRdbData {
         let name = module::module_type_name(id);
-        let version = module::version(id);
+        let version = module::encoding_version(id);
         match first_number {
             Some(count @ 1..) if name == SEARCH_INDEXES => {
                 UnsupportedRdbData::SearchIndexes { count, version }

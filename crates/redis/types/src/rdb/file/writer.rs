@@ -42,13 +42,13 @@ impl<W: Write> RdbWriter<W> {
 
     /// Returns how many hash field deadlines have been dropped because the target format cannot
     /// represent them.
-    pub fn lost_field_deadlines(&self) -> u64 {
+    pub fn dropped_field_expiry_count(&self) -> u64 {
         self.lost_field_deadlines
     }
 
     /// Returns how many streams have lost their idempotent producers because the target format
     /// cannot represent them.
-    pub fn lost_producers(&self) -> u64 {
+    pub fn dropped_producer_state_count(&self) -> u64 {
         self.lost_producers
     }
 
@@ -95,7 +95,7 @@ impl<W: Write> RdbWriter<W> {
             DumpedValue::Whole(object) => {
                 let outline = RdbValueSummary::from_object(object, self.format);
                 self.begin_key(key, &outline);
-                outline.write_whole(object, &mut self.part);
+                outline.write_value(object, &mut self.part);
             }
             DumpedValue::Chunked(chunked) => {
                 let header = chunked.header();
@@ -116,7 +116,8 @@ impl<W: Write> RdbWriter<W> {
             DumpedValue::Large(large) => {
                 let mut outline = RdbValueSummary::new(large.value_type, self.format);
                 let state = large.stream_state()?;
-                outline.has_producers = state.as_ref().is_some_and(|it| it.has_producers());
+                outline.has_producers =
+                    state.as_ref().is_some_and(|it| it.has_idempotent_producers());
                 for piece in large.pieces() {
                     outline.add(&piece?);
                     // The empty write gives the destination a chance to send a keep-alive or cancel
@@ -124,13 +125,13 @@ impl<W: Write> RdbWriter<W> {
                     let _ = self.to.write(&[])?;
                 }
                 self.begin_key(key, &outline);
-                outline.write_start(&mut self.part);
+                outline.write_header(&mut self.part);
                 for piece in large.pieces() {
-                    outline.write_piece(&piece?, &mut self.part);
+                    outline.write_chunk(&piece?, &mut self.part);
                     self.write()?;
                 }
                 if let Some(state) = state {
-                    outline.write_stream_state(&state, &mut self.part);
+                    outline.write_stream_metadata(&state, &mut self.part);
                 }
             }
         }
@@ -138,7 +139,7 @@ impl<W: Write> RdbWriter<W> {
     }
 
     fn begin_key(&mut self, key: &DumpedKey<'_>, outline: &RdbValueSummary) {
-        if !self.format.has_field_deadlines() {
+        if !self.format.supports_field_expiry() {
             self.lost_field_deadlines += outline.field_deadlines;
         }
         self.lost_producers += u64::from(outline.has_producers && self.format != Format::Redis8_6);
@@ -162,7 +163,7 @@ impl<W: Write> RdbWriter<W> {
     }
 
     fn write(&mut self) -> io::Result<()> {
-        self.checksum = crc64::extend(self.checksum, &self.part);
+        self.checksum = crc64::update_checksum(self.checksum, &self.part);
         self.to.write_all(&self.part)?;
         self.part.clear();
         Ok(())

@@ -239,7 +239,7 @@ fn impossible_collections_are_refused() {
 
 /// Builds a stream node whose entries all share one field name.
 fn node(name: &[u8], entries: u64) -> Vec<u8> {
-    let mut node = listpack::empty();
+    let mut node = listpack::new_empty();
     let count = entries as i64;
     let value = Item::Text(b"v");
     let names = [Item::Integer(count), Item::Integer(0), Item::Integer(1), Item::Text(name)];

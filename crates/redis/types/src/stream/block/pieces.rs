@@ -49,13 +49,13 @@ pub(super) struct PiecePosition {
 }
 
 impl PiecePosition {
-    pub fn first(id: StreamId) -> PiecePosition {
+    pub fn at_block_start(id: StreamId) -> PiecePosition {
         PiecePosition { id, entries: 0, bytes: 0 }
     }
 
     fn decode(first_id: StreamId, mut rest: &[u8]) -> Option<PiecePosition> {
         if rest.is_empty() {
-            return Some(PiecePosition::first(first_id));
+            return Some(PiecePosition::at_block_start(first_id));
         }
         let millis = first_id.millis.checked_sub(read_varint(&mut rest)?)?;
         let id = StreamId::new(millis, read_varint(&mut rest)?);
@@ -69,7 +69,7 @@ impl<'a> Block<'a> {
     /// Decodes a piece from the value of a stored element. Returns `None` if it is malformed.
     pub fn from_element(first_id: StreamId, value: impl Into<Cow<'a, [u8]>>) -> Option<Block<'a>> {
         let mut items = value.into();
-        let (pack, rest) = listpack::split(&items)?;
+        let (pack, rest) = listpack::split_leading_listpack(&items)?;
         let length = pack.len();
         let origin = PiecePosition::decode(first_id, rest)?;
         match &mut items {
@@ -116,7 +116,7 @@ impl<'a> Block<'a> {
 
     /// Returns the encoded shared field names and the encoded entries.
     fn sections(&self) -> (&[u8], &[u8]) {
-        let mut items = Items::of(&self.items);
+        let mut items = Items::from_listpack(&self.items);
         items.skip_items(2);
         let names = items.position();
         let entries = self.entries().rest.position();
@@ -125,7 +125,7 @@ impl<'a> Block<'a> {
     }
 
     /// Returns the total encoded length of the entries in bytes, including deleted ones.
-    pub fn entries_length(&self) -> usize {
+    pub fn encoded_entries_length(&self) -> usize {
         self.sections().1.len()
     }
 
@@ -139,7 +139,7 @@ impl<'a> Block<'a> {
 
     /// Creates an empty piece that continues the block after this one.
     pub(in crate::stream) fn next_piece(&self, first_id: StreamId) -> Block<'static> {
-        let bytes = self.origin.bytes + self.entries_length();
+        let bytes = self.origin.bytes + self.encoded_entries_length();
         self.empty_piece(
             first_id,
             PiecePosition { entries: self.entries_so_far(), bytes, ..self.origin },

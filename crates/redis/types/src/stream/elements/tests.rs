@@ -41,12 +41,12 @@ fn packed(stream: &Stream<'static>) -> Vec<u8> {
 fn load_block(part: &mut Stream<'static>, elements: &Elements, millis: u64) {
     let pieces = elements.iter().filter_map(|(suffix, value)| decode_block_piece(suffix, value));
     for piece in pieces.filter(|piece| piece.block_id() == id(millis)) {
-        part.insert_piece(piece.into_owned());
+        part.insert_block_piece(piece.into_owned());
     }
 }
 
 fn state(elements: &Elements) -> Stream<'static> {
-    Stream::from_state(&elements[&ElementKey::State.suffix()]).unwrap()
+    Stream::from_encoded_state(&elements[&ElementKey::State.key_suffix()]).unwrap()
 }
 
 /// Builds a stream of 1000 entries in 10 blocks, with a group whose two consumers have one pending
@@ -56,8 +56,8 @@ fn stream() -> Stream<'static> {
     (1..=1000).for_each(|millis| stream.append(id(millis), &[b"f", b"v"]));
     assert!(stream.delete(id(7)));
     let mut group = Group { last_id: id(3), entries_read: Some(3), ..Group::default() };
-    group.insert(0, b"one", 50);
-    group.insert(1, b"two", 60);
+    group.create_consumer_at(0, b"one", 50);
+    group.create_consumer_at(1, b"two", 60);
     for (millis, consumer) in [(2, 1), (3, 0)] {
         let pending = PendingEntry { consumer, delivered_at: 70, deliveries: 1 };
         group.pending.insert(id(millis), pending);
@@ -80,7 +80,7 @@ fn a_stream_is_gathered_from_its_elements() {
     let gathered = Stream::gather(&mut elements).unwrap();
     assert_eq!(packed(&gathered), packed(&stream));
     assert_eq!((gathered.count(), gathered.block_count()), (999, 10));
-    assert_eq!(gathered.node_count(), stream.node_count());
+    assert_eq!(gathered.radix_node_count(), stream.radix_node_count());
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn only_changed_blocks_have_a_value_to_write() {
         let changed = elements.iter().filter(|(_, value)| !value.is_empty());
         let blocks = changed.filter_map(|(suffix, value)| match ElementKey::parse(suffix) {
             Some(ElementKey::Block(first_id)) => {
-                let piece = part.piece_at(first_id).unwrap();
+                let piece = part.find_block_piece(first_id).unwrap();
                 assert_eq!(*value, piece.clone().into_element());
                 Some(piece.block_id())
             }
@@ -139,12 +139,12 @@ fn pending_entries_that_are_not_loaded_are_counted() {
     let pending = ElementKey::Pending(list(b"g", 0), id(2));
     let consumer = ElementKey::Consumer(list(b"g", 0), b"two");
     for key in [ElementKey::State, ElementKey::Group(b"g"), consumer, pending] {
-        part.insert(&key.suffix(), &mut elements[&key.suffix()].clone()).unwrap();
+        part.load_element(&key.key_suffix(), &mut elements[&key.key_suffix()].clone()).unwrap();
     }
     assert_eq!(part.consumer_pending_summary(b"g", b"two"), (1, id(2)));
     assert_eq!(part.consumer_pending_summary(b"g", b"one"), (0, StreamId::MIN));
     assert_eq!(part.consumer_pending_summary(b"no", b"two"), (0, StreamId::MIN));
-    part.set_totals(b"g", 2, 2);
+    part.set_group_counts(b"g", 2, 2);
     let mut groups = part.groups().unwrap();
     let group = groups.get_mut(&b"g"[..]).unwrap();
     assert_eq!((group.pending.len(), group.pending_counts()), (1, vec![1]));
@@ -154,10 +154,10 @@ fn pending_entries_that_are_not_loaded_are_counted() {
     let changed = scatter(&part);
     assert_eq!(changed.len(), 3);
     assert_eq!(
-        changed[&ElementKey::Group(b"g").suffix()],
-        elements[&ElementKey::Group(b"g").suffix()]
+        changed[&ElementKey::Group(b"g").key_suffix()],
+        elements[&ElementKey::Group(b"g").key_suffix()]
     );
-    let consumer = decode_consumer(b"two", &changed[&consumer.suffix()]).unwrap();
+    let consumer = decode_consumer(b"two", &changed[&consumer.key_suffix()]).unwrap();
     assert_eq!((consumer.seen_at, consumer.not_loaded), (60, 0));
 }
 
@@ -165,36 +165,36 @@ fn pending_entries_that_are_not_loaded_are_counted() {
 fn a_group_that_contains_its_consumers_is_refused() {
     let elements = scatter(&stream());
     let mut part = Stream::default();
-    let state = ElementKey::State.suffix();
-    part.insert(&state, &mut elements[&state].clone()).unwrap();
+    let state = ElementKey::State.key_suffix();
+    part.load_element(&state, &mut elements[&state].clone()).unwrap();
     // Build a group that embeds its consumers: last ID, entries read, two consumers with their
     // timestamps, no pending entries, the generation, and each consumer's pending count.
-    let mut old = listpack::empty();
+    let mut old = listpack::new_empty();
     let name = |name: &'static [u8]| Item::from_bytes(name);
     let numbers = |numbers: &[i64]| numbers.iter().copied().map(Item::Integer).collect::<Vec<_>>();
     listpack::append(&mut old, numbers(&[3, 0, 3, 2]));
     listpack::append(&mut old, [name(b"one"), Item::Integer(50), Item::Integer(-1)]);
     listpack::append(&mut old, [name(b"two"), Item::Integer(60), Item::Integer(-1)]);
     listpack::append(&mut old, numbers(&[0, 0, 1, 1]));
-    let group = ElementKey::Group(b"g").suffix();
+    let group = ElementKey::Group(b"g").key_suffix();
     assert!(!is_valid_element(&group, &old));
-    assert_eq!(part.insert(&group, &mut old), None);
+    assert_eq!(part.load_element(&group, &mut old), None);
 }
 
 #[test]
 fn a_new_group_does_not_have_the_pending_entries_of_a_removed_one() {
     let mut elements = scatter(&stream());
     let mut new = Stream::default();
-    let state = ElementKey::State.suffix();
-    new.insert(&state, &mut elements[&state].clone()).unwrap();
+    let state = ElementKey::State.key_suffix();
+    new.load_element(&state, &mut elements[&state].clone()).unwrap();
     let group = Group { generation: 7, ..Group::default() };
     new.set_groups(&Groups::from([(b"g".to_vec(), group.clone())]));
     elements.extend(scatter(&new));
-    elements.remove(&ElementKey::Group(b"other").suffix());
-    elements.insert(ElementKey::Removed(list(b"g", 0)).suffix(), Vec::new());
+    elements.remove(&ElementKey::Group(b"other").key_suffix());
+    elements.insert(ElementKey::Removed(list(b"g", 0)).key_suffix(), Vec::new());
     let mut gathered = Stream::default();
     for (suffix, mut value) in elements {
-        gathered.insert(&suffix, &mut value).unwrap();
+        gathered.load_element(&suffix, &mut value).unwrap();
     }
     assert_eq!(gathered.pending_list(b"g"), Some(list(b"g", 7)));
     assert_eq!(gathered.groups(), Some(Groups::from([(b"g".to_vec(), group)])));
@@ -204,8 +204,8 @@ fn a_new_group_does_not_have_the_pending_entries_of_a_removed_one() {
 fn removed_blocks_need_not_stay_loaded() {
     let elements = scatter(&stream());
     let mut part = Stream::default();
-    let state = ElementKey::State.suffix();
-    part.insert(&state, &mut elements[&state].clone()).unwrap();
+    let state = ElementKey::State.key_suffix();
+    part.load_element(&state, &mut elements[&state].clone()).unwrap();
     let trim =
         TrimOptions { threshold: TrimThreshold::Length(755), precision: TrimPrecision::Exact };
     let mut trimming = TrimProgress::new(trim, &part);
@@ -227,10 +227,10 @@ fn removed_blocks_need_not_stay_loaded() {
 fn a_block_in_one_element_is_split_at_its_first_deletion() {
     let mut whole = stream();
     let mut part = state(&scatter(&whole));
-    let suffix = ElementKey::Block(id(1)).suffix();
+    let suffix = ElementKey::Block(id(1)).key_suffix();
     let mut value = whole.blocks[0].listpack_bytes().to_vec();
     assert!(is_valid_element(&suffix, &value));
-    part.insert(&suffix, &mut value).unwrap();
+    part.load_element(&suffix, &mut value).unwrap();
     assert_eq!(part.loaded_elements().unwrap().len(), 1 + 1);
     assert!(part.delete(id(50)) && whole.delete(id(50)));
     let written = part.loaded_elements().unwrap();
@@ -244,8 +244,10 @@ fn a_corrupt_piece_is_refused_or_read_without_a_panic() {
     let elements: Vec<_> = scatter(&stream()).into_iter().skip(1).take(3).collect();
     let join = |elements: &[(Vec<u8>, Vec<u8>)]| {
         let mut part = Stream::default();
-        elements.iter().try_for_each(|(suffix, value)| part.insert(suffix, &mut value.clone()))?;
-        part.join_pieces().map(|()| scatter(&part).len())
+        elements
+            .iter()
+            .try_for_each(|(suffix, value)| part.load_element(suffix, &mut value.clone()))?;
+        part.merge_block_pieces().map(|()| scatter(&part).len())
     };
     assert_eq!(join(&elements), Some(1 + 3));
     assert_eq!(join(&elements[1..]), None);
@@ -279,7 +281,7 @@ fn elements_have_the_order_of_ids() {
         ElementKey::Removed(list(b"", 9)),
         ElementKey::Removed(list(b"a", 1)),
     ];
-    let suffixes = keys.map(ElementKey::suffix);
+    let suffixes = keys.map(ElementKey::key_suffix);
     assert!(suffixes.is_sorted());
     for (key, suffix) in keys.iter().zip(&suffixes) {
         assert_eq!(ElementKey::parse(suffix), Some(*key));
@@ -310,7 +312,7 @@ fn elements_have_the_order_of_ids() {
 #[test]
 fn a_group_with_a_very_long_name_keeps_the_stream_in_one_record() {
     let mut stream = stream();
-    let name = vec![b'x'; LONGEST_GROUP_NAME + 1];
+    let name = vec![b'x'; MAX_GROUP_NAME_LENGTH + 1];
     stream.set_groups(&Groups::from([(name, Group::default())]));
     assert_eq!(stream.scatter(&mut |_, _, _| {}), ElementSplitStatus::No);
 }

@@ -44,15 +44,17 @@ fn the_last_replies_arrive_after_both_ends_have_finished() {
     far.write(b"+OK").unwrap();
     drop(far);
     carry(&leader, &follower);
-    assert!(matches!(near.take_available(), NextChunk::Piece(piece) if piece == b"+OK"));
-    assert!(matches!(near.take_available(), NextChunk::End));
+    assert!(
+        matches!(near.take_available_bytes(), ChunkPollResult::Piece(piece) if piece == b"+OK")
+    );
+    assert!(matches!(near.take_available_bytes(), ChunkPollResult::End));
 }
 
 #[test]
 fn a_closed_link_ends_its_tunnels_and_opens_none() {
     let (follower, _, near, _) = connected();
     assert_eq!(follower.close(), [OWNER]);
-    assert!(matches!(near.take_available(), NextChunk::End));
+    assert!(matches!(near.take_available_bytes(), ChunkPollResult::End));
     assert_eq!(near.write(b"x").unwrap_err().kind(), io::ErrorKind::BrokenPipe);
     assert!(follower.open(OWNER, b"").is_none());
 }

@@ -9,8 +9,8 @@ use aryavarth_topology::Database;
 use axum::http::StatusCode;
 
 use super::Console;
-use super::allowed::CommandEffect;
-use super::browser::Browser;
+use super::allowed::CommandAccessKind;
+use super::browser::BrowserClient;
 use super::json::ApiError;
 use crate::command::registry;
 
@@ -32,12 +32,12 @@ impl ConsoleAccess {
         console: &Console,
         acl: &AclStore,
         config: &LiveConfig,
-        browser: &Browser,
+        browser: &BrowserClient,
     ) -> Result<ConsoleAccess, ApiError> {
         let Some(token) = &browser.token else {
             let login = acl.default_login();
             let is_open =
-                login.needs_no_authentication() && authorize_login(config, browser, &login).is_ok();
+                login.is_auth_optional() && authorize_login(config, browser, &login).is_ok();
             return Ok(if is_open {
                 ConsoleAccess::Visitor(login)
             } else {
@@ -45,7 +45,7 @@ impl ConsoleAccess {
             });
         };
         let mut sessions = console.sessions.lock();
-        let credentials = sessions.resume(token, clock::monotonic());
+        let credentials = sessions.resume(token, clock::monotonic_now());
         let login = credentials.and_then(|it| acl.authenticate_digest(&it.user, it.password).ok());
         let login = login.filter(|login| authorize_login(config, browser, login).is_ok());
         login.map(ConsoleAccess::User).ok_or_else(|| {
@@ -61,16 +61,18 @@ impl ConsoleAccess {
         }
     }
 
-    pub fn required_login(&self) -> Result<Login, ApiError> {
+    pub fn require_login(&self) -> Result<Login, ApiError> {
         let absent = || ApiError::new(StatusCode::UNAUTHORIZED, "Log in to see keys.");
         self.login().cloned().ok_or_else(absent)
     }
 
     /// Rejects writes unless the user has logged in.
-    pub fn check(&self, effect: CommandEffect) -> Result<(), ApiError> {
+    pub fn check_write_allowed(&self, effect: CommandAccessKind) -> Result<(), ApiError> {
         match (effect, self) {
-            (CommandEffect::Reads, _) | (CommandEffect::Writes, ConsoleAccess::User(_)) => Ok(()),
-            (CommandEffect::Writes, _) => Err(ApiError::forbidden("Log in to change keys.")),
+            (CommandAccessKind::Reads, _) | (CommandAccessKind::Writes, ConsoleAccess::User(_)) => {
+                Ok(())
+            }
+            (CommandAccessKind::Writes, _) => Err(ApiError::forbidden("Log in to change keys.")),
         }
     }
 
@@ -82,15 +84,16 @@ impl ConsoleAccess {
     ) -> Result<Database, ApiError> {
         let database = number.as_i64().and_then(|number| databases.find(number));
         let database = database.ok_or_else(ApiError::malformed)?;
-        if database != Database::FIRST && !self.permits(&["SELECT", &database.to_string()]) {
+        if database != Database::FIRST && !self.may_run_command(&["SELECT", &database.to_string()])
+        {
             return Err(ApiError::forbidden("The user has no permission for SELECT."));
         }
         Ok(database)
     }
 
     /// Returns whether the user may run the command `words` in database 0.
-    pub fn permits<W: AsRef<[u8]>>(&self, words: &[W]) -> bool {
-        self.permits_in(Database::FIRST, words)
+    pub fn may_run_command<W: AsRef<[u8]>>(&self, words: &[W]) -> bool {
+        self.may_run_command_in_db(Database::FIRST, words)
     }
 
     /// Returns whether the user may run the command `words` and see the values of all keys in its
@@ -101,10 +104,11 @@ impl ConsoleAccess {
     }
 
     /// Returns whether the user may run the command `words` in `database`.
-    pub fn permits_in<W: AsRef<[u8]>>(&self, database: Database, words: &[W]) -> bool {
+    pub fn may_run_command_in_db<W: AsRef<[u8]>>(&self, database: Database, words: &[W]) -> bool {
         let known = self.login().zip(registry::resolve(words));
-        known
-            .is_some_and(|(login, spec)| login.cached_user().permits(spec, words, database).is_ok())
+        known.is_some_and(|(login, spec)| {
+            login.cached_user().check_permissions(spec, words, database).is_ok()
+        })
     }
 }
 
@@ -130,11 +134,11 @@ pub fn check_logins_allowed(config: &LiveConfig) -> Result<(), ApiError> {
 /// could also reach the client port.
 pub fn authorize_login(
     config: &LiveConfig,
-    browser: &Browser,
+    browser: &BrowserClient,
     login: &Login,
 ) -> Result<(), ApiError> {
     check_logins_allowed(config)?;
-    if !login.cached_user().needs_no_password() {
+    if !login.cached_user().is_passwordless() {
         return Ok(());
     }
     if !browser.is_page {

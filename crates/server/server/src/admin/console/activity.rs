@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use super::Console;
 use super::access::ConsoleAccess;
-use super::browser::Browser;
+use super::browser::BrowserClient;
 use super::json::{self, ApiResult, Json};
 
 const MAX_SLOW_COMMANDS: usize = 128;
@@ -25,11 +25,11 @@ const MAX_CLIENTS: usize = 200;
 
 pub async fn get_activity(
     State(console): State<Arc<Console>>,
-    Extension(browser): Extension<Browser>,
+    Extension(browser): Extension<BrowserClient>,
 ) -> ApiResult {
     let server = console.server()?;
     let access = ConsoleAccess::for_request(&console, &server.acl, &server.config, &browser)?;
-    let busy_keys = access.permits(&["MONITOR"]).then(|| console.history.lock().hot_keys());
+    let busy_keys = access.may_run_command(&["MONITOR"]).then(|| console.history.lock().hot_keys());
     Ok(Json(json!({
         "slow": slow_commands(&server.config, &server.diagnostics, &access),
         "clients": clients(&server.acl, &server.clients, &access),
@@ -56,13 +56,13 @@ fn slow_commands(config: &LiveConfig, diagnostics: &Diagnostics, access: &Consol
     json!({
         "threshold": config.hot_settings().slowlog_threshold().map(|from| from.as_micros() as u64),
         "detailed": has_details,
-        "rows": diagnostics.slow_log().newest(MAX_SLOW_COMMANDS).iter().map(row).collect::<Value>(),
+        "rows": diagnostics.slow_log().latest_entries(MAX_SLOW_COMMANDS).iter().map(row).collect::<Value>(),
     })
 }
 
 /// Describes the clients that have sent the most bytes.
 fn clients(acl: &AclStore, clients: &Clients, access: &ConsoleAccess) -> Value {
-    let has_details = access.permits(&["CLIENT", "LIST"]);
+    let has_details = access.may_run_command(&["CLIENT", "LIST"]);
     let row = |client: &Arc<Client>| {
         let mut row = json!({
             "id": client.id().0.to_string(),

@@ -64,18 +64,18 @@ const WRITES: &[&str] = &[
 ];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum CommandEffect {
+pub enum CommandAccessKind {
     Reads,
     Writes,
 }
 
 /// Classifies a command as a read or a write, or returns `None` if it is not on the allowlist.
-pub fn classify_command<W: AsRef<[u8]>>(words: &[W]) -> Option<CommandEffect> {
+pub fn classify_command<W: AsRef<[u8]>>(words: &[W]) -> Option<CommandAccessKind> {
     let is_in = |forms: &[&str]| forms.iter().any(|form| has_form(words, form));
     if is_in(READS) || is_in_table_of_types(words) {
-        Some(CommandEffect::Reads)
+        Some(CommandAccessKind::Reads)
     } else {
-        (is_in(WRITES) || deletes_page(words)).then_some(CommandEffect::Writes)
+        (is_in(WRITES) || deletes_page(words)).then_some(CommandAccessKind::Writes)
     }
 }
 

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_backup::{FullBackup, History, RestorePlan};
+use aryavarth_backup::{BackupHistory, FullBackup, RestorePlan};
 use aryavarth_base::clock;
 use axum::Extension;
 use axum::extract::State;
@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::Console;
 use super::access::ConsoleAccess;
-use super::browser::Browser;
+use super::browser::BrowserClient;
 use super::json::{ApiResult, Json};
 use crate::backup::BackupDestination;
 
@@ -40,13 +40,13 @@ pub struct BackupListingCache {
 
 pub async fn get_backups(
     State(console): State<Arc<Console>>,
-    Extension(browser): Extension<Browser>,
+    Extension(browser): Extension<BrowserClient>,
 ) -> ApiResult {
     let server = console.server()?;
     let access = ConsoleAccess::for_request(&console, &server.acl, &server.config, &browser)?;
     let Some(destination) = server.backups.destination.get() else { return Ok(Json(Value::Null)) };
     let mut listing = console.backups.lock();
-    if clock::monotonic() >= listing.due {
+    if clock::monotonic_now() >= listing.due {
         let console = Arc::clone(&console);
         let destination = Arc::clone(destination);
         // Use a plain thread, because a blocking task would make the runtime's shutdown wait for
@@ -58,7 +58,10 @@ pub async fn get_backups(
         }
     }
     let config = server.config.snapshot();
-    let url = config.backup_to.reveal().filter(|_| access.permits(&["CONFIG", "GET", "backup-to"]));
+    let url = config
+        .backup_to
+        .reveal()
+        .filter(|_| access.may_run_command(&["CONFIG", "GET", "backup-to"]));
     Ok(Json(json!({
         "url": url,
         "every_seconds": config.backup_every.0.as_secs(),
@@ -70,20 +73,20 @@ pub async fn get_backups(
 }
 
 fn list(console: &Console, destination: &BackupDestination) {
-    let began = clock::monotonic();
+    let began = clock::monotonic_now();
     let time = clock::unix_millis();
     let found = destination.histories().map(|(own, all)| {
         let histories = all.iter().rev().take(MAX_HISTORIES).map(describe).collect::<Value>();
         json!({ "time": time, "own": own, "count": all.len(), "histories": histories })
     });
-    let now = clock::monotonic();
+    let now = clock::monotonic_now();
     let mut listing = console.backups.lock();
     listing.due = now + MIN_PAUSE.max(now.saturating_sub(began) * PAUSE_FACTOR);
     listing.error = found.map(|found| listing.found = found).err().map(|error| error.to_string());
 }
 
 /// Describes a backup history as JSON, with times in milliseconds since the Unix epoch.
-fn describe(History { id, catalog, .. }: &History) -> Value {
+fn describe(BackupHistory { id, catalog, .. }: &BackupHistory) -> Value {
     let row = |state: &'static str| move |full: &FullBackup| (full.time, full.attempt.shard, state);
     let mut fulls: Vec<_> = catalog.fulls.iter().map(row("complete")).collect();
     fulls.extend(catalog.broken.iter().map(row("lacks a piece")));
@@ -91,7 +94,7 @@ fn describe(History { id, catalog, .. }: &History) -> Value {
         catalog.unfinished_attempts().map(|it| (it.began, it.shard, "running or interrupted")),
     );
     fulls.sort_unstable();
-    let spans = RestorePlan::restorable_windows(catalog)
+    let spans = RestorePlan::restorable_time_ranges(catalog)
         .into_iter()
         .map(|span| json!([span.start(), span.end()]));
     json!({

@@ -36,7 +36,7 @@ pub struct ConnectionAddresses {
 }
 
 #[derive(Clone)]
-pub struct Browser {
+pub struct BrowserClient {
     pub ends: ConnectionAddresses,
     /// Whether the browser runs on this machine and loaded the page from a loopback address.
     pub is_local: bool,
@@ -45,7 +45,7 @@ pub struct Browser {
     pub token: Option<String>,
 }
 
-impl Browser {
+impl BrowserClient {
     /// Returns the connection origin to which this browser's commands are attributed.
     pub fn origin(&self) -> ConnectionOrigin {
         ConnectionOrigin::Network { peer: self.ends.peer, local: self.ends.local }
@@ -75,7 +75,7 @@ pub async fn enforce_console_setting(
     Ok(next.run(request).await)
 }
 
-/// Middleware that rejects cross-site requests and attaches a [`Browser`] to all others.
+/// Middleware that rejects cross-site requests and attaches a [`BrowserClient`] to all others.
 pub async fn identify_browser(
     Extension(ends): Extension<ConnectionAddresses>,
     mut request: Request,
@@ -90,7 +90,8 @@ pub async fn identify_browser(
     }
     let token = text(headers, TOKEN).map(str::to_owned);
     let is_page = headers.contains_key(PAGE) || token.is_some();
-    let browser = Browser { ends, is_local: is_local(ends.peer.ip(), headers), is_page, token };
+    let browser =
+        BrowserClient { ends, is_local: is_local(ends.peer.ip(), headers), is_page, token };
     request.extensions_mut().insert(browser);
     Ok(next.run(request).await)
 }

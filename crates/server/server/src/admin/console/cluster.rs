@@ -27,10 +27,10 @@ pub async fn get_cluster_status(State(console): State<Arc<Console>>) -> ApiResul
     let server = console.server()?;
     let mut cached = Arc::clone(&console.cluster_status.0).lock_owned().await;
     let refresh = move || {
-        cached.take_if(|(time, _)| clock::monotonic() >= *time + CACHE_TTL);
+        cached.take_if(|(time, _)| clock::monotonic_now() >= *time + CACHE_TTL);
         let ask = || {
             let status = status(server.cluster.as_deref());
-            (clock::monotonic(), status)
+            (clock::monotonic_now(), status)
         };
         cached.get_or_insert_with(ask).1.clone()
     };

@@ -14,8 +14,8 @@ use aryavarth_topology::Database;
 use axum::http::StatusCode;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
 
-use super::allowed::CommandEffect;
-use super::browser::Browser;
+use super::allowed::CommandAccessKind;
+use super::browser::BrowserClient;
 use super::json::ApiError;
 use crate::server::Server;
 
@@ -29,16 +29,16 @@ pub const TIMEOUT: Duration = Duration::from_secs(8);
 /// Returns one reply per command.
 pub async fn execute_commands(
     server: &Server,
-    browser: &Browser,
+    browser: &BrowserClient,
     login: Option<(Login, Database)>,
     commands: &[Command],
-    effect: CommandEffect,
+    effect: CommandAccessKind,
 ) -> Result<Vec<Value>, ApiError> {
     server.admit_connection(&browser.origin()).map_err(ApiError::forbidden)?;
     let mut stream = connect(&server.workers, browser, login).map_err(ApiError::unavailable)?;
     let (reader, mut writer) = stream.split();
     let mut requests = Vec::new();
-    commands.iter().for_each(|command| command.pack_into(&mut requests));
+    commands.iter().for_each(|command| command.encode_into(&mut requests));
     // Send and receive concurrently to avoid a deadlock, because a worker stops reading requests
     // while its replies are unread.
     let send = async { writer.write_all(&requests).await.map_err(|_| unanswered(effect)) };
@@ -50,7 +50,7 @@ pub async fn execute_commands(
 
 fn connect(
     workers: &Workers,
-    browser: &Browser,
+    browser: &BrowserClient,
     login: Option<(Login, Database)>,
 ) -> io::Result<tokio::net::UnixStream> {
     let (ours, theirs) = UnixStream::pair()?;
@@ -66,7 +66,7 @@ fn connect(
 async fn receive(
     mut reader: impl AsyncRead + Unpin,
     count: usize,
-    effect: CommandEffect,
+    effect: CommandAccessKind,
 ) -> Result<Vec<Value>, ApiError> {
     let mut decoder = ReplyDecoder::default();
     let mut replies = Vec::with_capacity(count);
@@ -86,7 +86,7 @@ async fn receive(
         }
         total += length;
         if total > MAX_REPLIES {
-            return Err(reply_too_large(effect));
+            return Err(reply_too_large_error(effect));
         }
         let mut bytes = &buffer[..length];
         while let Some(reply) = decoder.decode(&mut bytes).map_err(ApiError::unavailable)? {
@@ -96,22 +96,22 @@ async fn receive(
     Ok(replies)
 }
 
-pub fn reply_too_large(effect: CommandEffect) -> ApiError {
+pub fn reply_too_large_error(effect: CommandAccessKind) -> ApiError {
     let most = MAX_REPLIES >> 20;
     let outcome = outcome(effect);
     let reason = format!("The reply exceeds {most} MiB. Use a client.{outcome}");
     ApiError::new(StatusCode::PAYLOAD_TOO_LARGE, reason)
 }
 
-fn unanswered(effect: CommandEffect) -> ApiError {
+fn unanswered(effect: CommandAccessKind) -> ApiError {
     ApiError::unavailable(format!("The server did not answer.{}", outcome(effect)))
 }
 
 /// Returns the warning to add to an error when the replies are missing and a write may still have
 /// taken effect.
-fn outcome(effect: CommandEffect) -> &'static str {
+fn outcome(effect: CommandAccessKind) -> &'static str {
     match effect {
-        CommandEffect::Reads => "",
-        CommandEffect::Writes => " A change may have been made: read it again.",
+        CommandAccessKind::Reads => "",
+        CommandAccessKind::Writes => " A change may have been made: read it again.",
     }
 }

@@ -119,7 +119,7 @@ impl Watch {
         match (&self.trouble, &trouble) {
             (_, Some(HealthIssue::Fenced(why))) => found.add(BAD, format!("{name}: {why}")),
             (_, Some(HealthIssue::Stalled(stall))) => {
-                found.add(BAD, format!("{name}: stalled, {}", stall.activity.symptom()));
+                found.add(BAD, format!("{name}: stalled, {}", stall.activity.stall_description()));
             }
             (_, Some(HealthIssue::DiskFull(_))) => found.add(BAD, format!("{name}: disk full")),
             (Some(HealthIssue::Backup(_)), _) => {
@@ -313,7 +313,7 @@ pub fn merge<'e>(events: impl Iterator<Item = (Option<u64>, &'e Event)>, most: u
 
 #[cfg(test)]
 mod tests {
-    use aryavarth_node::status::{ClusterCondition, Problem};
+    use aryavarth_node::status::{ClusterCondition, HealthProblem};
 
     use super::*;
 
@@ -338,7 +338,7 @@ mod tests {
         let mut found = DetectedEvents { time: 0, events: Vec::new() };
         let slow = |millis| format!("node 1 (a:1): disk slow, a sync takes {millis} ms");
         for (leader, millis) in [(Some(1), None), (None, Some(300)), (Some(2), Some(450))] {
-            let problems = millis.map(|millis| Problem { what: slow(millis), action: None });
+            let problems = millis.map(|millis| HealthProblem { what: slow(millis), action: None });
             let problems = problems.into_iter().collect();
             let view = ClusterView {
                 leaders: leader.map(|node| (ShardId(5), NodeId(node))).into_iter().collect(),

@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use super::Console;
 use super::json;
-use super::series::{Point, Series};
+use super::series::{DataPoint, TimeSeries};
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// Polling interval while waiting for the server to start.
@@ -55,14 +55,14 @@ pub const COLUMNS: [&str; 23] = [
 ];
 
 #[derive(Default)]
-pub struct History {
-    pub series: Series,
+pub struct MetricsHistory {
+    pub series: TimeSeries,
     /// The duration and busiest keys of each recent interval.
     keys: VecDeque<(Duration, Vec<HotKey>)>,
 }
 
-impl History {
-    fn add(&mut self, point: Point, keys: (Duration, Vec<HotKey>)) {
+impl MetricsHistory {
+    fn add(&mut self, point: DataPoint, keys: (Duration, Vec<HotKey>)) {
         self.series.add_point(point);
         self.keys.push_back(keys);
         self.keys.drain(..self.keys.len().saturating_sub(KEY_INTERVALS));
@@ -119,7 +119,8 @@ fn until_next_point() -> Duration {
 /// Returns the current Unix time in seconds, rounded to the nearest multiple of the sampling
 /// interval.
 fn time_of_point() -> f64 {
-    (clock::wall().as_secs_f64() / INTERVAL.as_secs_f64()).round() * INTERVAL.as_secs_f64()
+    (clock::wall_clock_now().as_secs_f64() / INTERVAL.as_secs_f64()).round()
+        * INTERVAL.as_secs_f64()
 }
 
 /// A snapshot of the server's counters.
@@ -138,11 +139,11 @@ impl Totals {
         let counts = stats.server_totals();
         Totals {
             store: data.store_stats(),
-            time: clock::monotonic(),
+            time: clock::monotonic_now(),
             commands: counts.commands,
             disk_waits: counts.disk_waits,
-            reads: stats.reply_latencies(TimedRequestKind::Read).counts(),
-            writes: stats.reply_latencies(TimedRequestKind::Write).counts(),
+            reads: stats.reply_latencies(TimedRequestKind::Read).bucket_counts(),
+            writes: stats.reply_latencies(TimedRequestKind::Write).bucket_counts(),
         }
     }
 
@@ -152,7 +153,7 @@ impl Totals {
 
     /// Computes the data point for the interval since `last`, in the order of [`COLUMNS`]. A
     /// counter that decreased because of `CONFIG RESETSTAT` is treated as unchanged.
-    fn point(&self, last: &Totals, data: &Data) -> Point {
+    fn point(&self, last: &Totals, data: &Data) -> DataPoint {
         let seconds = self.since(last).as_secs_f64();
         let rate = |count: u64| Some((count as f64 / seconds * 10.0).round() / 10.0);
         let size = |bytes: u64| Some(bytes as f64);

@@ -11,8 +11,8 @@ use axum::extract::State;
 use serde_json::json;
 
 use super::access::{ConsoleAccess, authorize_login, check_logins_allowed};
-use super::allowed::CommandEffect;
-use super::browser::Browser;
+use super::allowed::CommandAccessKind;
+use super::browser::BrowserClient;
 use super::json::{self, ApiError, ApiResult, Json};
 use super::sessions::Credentials;
 use super::{Console, connection};
@@ -24,7 +24,7 @@ const MAX_BODY: usize = 8 << 10;
 /// Returns the current user and the server properties that the key browser needs.
 pub async fn get_current_user(
     State(console): State<Arc<Console>>,
-    Extension(browser): Extension<Browser>,
+    Extension(browser): Extension<BrowserClient>,
 ) -> ApiResult {
     let server = console.server()?;
     let access = ConsoleAccess::for_request(&console, &server.acl, &server.config, &browser)?;
@@ -38,7 +38,7 @@ pub async fn get_current_user(
 
 pub async fn log_in(
     State(console): State<Arc<Console>>,
-    Extension(browser): Extension<Browser>,
+    Extension(browser): Extension<BrowserClient>,
     body: Body,
 ) -> ApiResult {
     let request = json::parse(&json::read(body, MAX_BODY).await?)?;
@@ -49,7 +49,7 @@ pub async fn log_in(
     // Send a real `AUTH` command, so that failed attempts are throttled and appear in `ACL LOG`
     // like those of any client.
     let auth = cmd("AUTH").arg(&user).arg(&password);
-    match connection::execute_commands(&server, &browser, None, &[auth], CommandEffect::Reads)
+    match connection::execute_commands(&server, &browser, None, &[auth], CommandAccessKind::Reads)
         .await?
         .first()
     {
@@ -71,13 +71,13 @@ pub async fn log_in(
         .event_log()
         .log_console_login(&String::from_utf8_lossy(&user), browser.ends.peer);
     let credentials = Credentials { user, password: PasswordDigest::from_password(&password) };
-    console.sessions.lock().begin(token.clone(), credentials, clock::monotonic());
+    console.sessions.lock().begin(token.clone(), credentials, clock::monotonic_now());
     Ok(Json(json!({ "token": token })))
 }
 
 pub async fn log_out(
     State(console): State<Arc<Console>>,
-    Extension(browser): Extension<Browser>,
+    Extension(browser): Extension<BrowserClient>,
 ) -> Json {
     if let Some(token) = &browser.token {
         console.sessions.lock().end(token);

@@ -49,7 +49,7 @@ use axum::routing::{get, post};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
-use self::history::History;
+use self::history::MetricsHistory;
 use self::json::ApiError;
 use self::sessions::Sessions;
 use super::ServerSlot;
@@ -61,9 +61,9 @@ const MAX_RUNNING: usize = 4;
 pub struct Console {
     slot: ServerSlot,
     sessions: Mutex<Sessions>,
-    history: Mutex<History>,
+    history: Mutex<MetricsHistory>,
     cluster_status: cluster::ClusterStatusCache,
-    others: nodes::PeerSeriesCache,
+    others: nodes::PeerTimeSeriesCache,
     backups: Mutex<backups::BackupListingCache>,
     running: Semaphore,
 }
@@ -75,7 +75,7 @@ impl Console {
             sessions: Mutex::default(),
             history: Mutex::default(),
             cluster_status: cluster::ClusterStatusCache::default(),
-            others: nodes::PeerSeriesCache::default(),
+            others: nodes::PeerTimeSeriesCache::default(),
             backups: Mutex::default(),
             running: Semaphore::new(MAX_RUNNING),
         })

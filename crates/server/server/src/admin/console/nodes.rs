@@ -18,7 +18,7 @@ use tokio::sync::Mutex;
 
 use super::history::COLUMNS;
 use super::json::{ApiError, ApiResult, Json};
-use super::series::{MAX_EVENTS, Series};
+use super::series::{MAX_EVENTS, TimeSeries};
 use super::{Console, events};
 
 /// How long other nodes' series are cached. These routes need no login, so browsers must not be
@@ -30,7 +30,7 @@ const HOUR: u64 = 3600;
 const MINUTE: u64 = 60;
 
 #[derive(Default)]
-pub struct PeerSeriesCache(Arc<Mutex<Copies>>);
+pub struct PeerTimeSeriesCache(Arc<Mutex<Copies>>);
 
 #[derive(Default)]
 struct Copies {
@@ -42,7 +42,7 @@ struct Copies {
 
 #[derive(Default)]
 struct PeerSeries {
-    series: Series,
+    series: TimeSeries,
     /// Why the series is not up to date.
     problem: Option<&'static str>,
 }
@@ -51,7 +51,7 @@ struct PeerSeries {
 struct Source<'s> {
     id: Option<u64>,
     problem: Option<&'static str>,
-    series: &'s Series,
+    series: &'s TimeSeries,
 }
 
 pub async fn get_last_hour_metrics(State(console): State<Arc<Console>>) -> ApiResult {
@@ -63,7 +63,7 @@ pub async fn get_last_minute_metrics(State(console): State<Arc<Console>>) -> Api
 }
 
 async fn history(console: &Console, span: u64) -> ApiResult {
-    let since = clock::wall().as_secs().saturating_sub(span);
+    let since = clock::wall_clock_now().as_secs().saturating_sub(span);
     let node = |it: &Source<'_>| {
         let points = it.series.points_since(since);
         json!({ "id": it.id, "problem": it.problem, "points": points })
@@ -92,7 +92,7 @@ pub async fn get_events(State(console): State<Arc<Console>>) -> ApiResult {
 async fn answer(console: &Console, render: impl FnOnce(&[Source<'_>]) -> Value) -> ApiResult {
     let cluster = console.server()?.cluster.clone();
     let mut copies = Arc::clone(&console.others.0).lock_owned().await;
-    if let Some(cluster) = cluster.filter(|_| clock::monotonic() >= copies.fresh_until) {
+    if let Some(cluster) = cluster.filter(|_| clock::monotonic_now() >= copies.fresh_until) {
         // Refresh in a separate task that owns the lock, so that a browser cannot trigger
         // overlapping refreshes by disconnecting.
         let runtime = cluster.runtime.clone();
@@ -124,7 +124,7 @@ impl Copies {
             other.refresh(member, *id, is_reachable)
         });
         join_all(asked.collect::<Vec<_>>()).await;
-        self.fresh_until = clock::monotonic() + CACHE_TTL;
+        self.fresh_until = clock::monotonic_now() + CACHE_TTL;
     }
 }
 
@@ -135,7 +135,7 @@ impl PeerSeries {
             return;
         }
         // Cap the start time at the present, because the other node's clock may have been ahead.
-        let since = self.series.latest_timestamp().min(clock::wall().as_secs());
+        let since = self.series.latest_timestamp().min(clock::wall_clock_now().as_secs());
         self.problem = match member.fetch_measurements(node, since, TIMEOUT).await {
             Ok(Some(encoded)) => self.series.extend(&encoded).err().map(|_| "runs another release"),
             Ok(None) => Some("records nothing: it is starting, or has no admin endpoint"),

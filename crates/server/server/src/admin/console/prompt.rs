@@ -11,7 +11,7 @@
 use std::sync::Arc;
 
 use aryavarth_acl::spec::flags::{Categories, Flags};
-use aryavarth_acl::spec::{CommandSpec, Properties, SpecialCommand};
+use aryavarth_acl::spec::{CommandProperties, CommandSpec, SpecialCommand};
 use aryavarth_resp::{Command, Value, split_inline};
 use axum::Extension;
 use axum::body::Body;
@@ -20,8 +20,8 @@ use axum::http::StatusCode;
 use serde_json::json;
 
 use super::access::ConsoleAccess;
-use super::allowed::CommandEffect;
-use super::browser::Browser;
+use super::allowed::CommandAccessKind;
+use super::browser::BrowserClient;
 use super::commands::MAX_BODY;
 use super::json::{self, ApiError, ApiResult, Json};
 use super::{Console, connection};
@@ -38,12 +38,12 @@ const DROPS_KEYS: &str = "The prompt drops an index only with FT.DROPINDEX, and 
 
 pub async fn run(
     State(console): State<Arc<Console>>,
-    Extension(browser): Extension<Browser>,
+    Extension(browser): Extension<BrowserClient>,
     body: Body,
 ) -> ApiResult {
     let server = console.server()?;
     let access = ConsoleAccess::for_request(&console, &server.acl, &server.config, &browser)?;
-    let login = access.required_login()?;
+    let login = access.require_login()?;
     let body = json::read(body, MAX_BODY).await?;
     let _running = console.running.acquire().await.map_err(ApiError::unavailable)?;
     let request = json::parse(&body)?;
@@ -54,7 +54,7 @@ pub async fn run(
     let spec = registry::resolve(&words[..])
         .ok_or_else(|| invalid("Unknown command. COMMAND LIST shows all names."))?;
     let effect = effect(spec, &words).map_err(ApiError::forbidden)?;
-    access.check(effect)?;
+    access.check_write_allowed(effect)?;
     let login = Some((login, database));
     let command = Command::from_iter(&words);
     let replies =
@@ -71,15 +71,18 @@ fn invalid(reason: &str) -> ApiError {
 
 /// Classifies a command as a read or a write, or returns the reason why the prompt does not allow
 /// it.
-fn effect(spec: &CommandSpec, words: &[Vec<u8>]) -> Result<CommandEffect, &'static str> {
+fn effect(spec: &CommandSpec, words: &[Vec<u8>]) -> Result<CommandAccessKind, &'static str> {
     let name = spec.full_name;
     // A container command without a subcommand is harmless, because it only replies with an error.
     let is_container =
         registry::find_by_full_name(name.as_bytes()).is_some_and(|it| it.has_subcommands());
-    if spec.has(Properties::REPORTS) || spec.special == SpecialCommand::Help || is_container {
-        return Ok(CommandEffect::Reads);
+    if spec.has_property(CommandProperties::ALLOWED_IN_CONSOLE)
+        || spec.special == SpecialCommand::Help
+        || is_container
+    {
+        return Ok(CommandAccessKind::Reads);
     }
-    let waits = match spec.has(Properties::BLOCKS_ONLY_ON_REQUEST) {
+    let waits = match spec.has_property(CommandProperties::BLOCKS_ONLY_ON_REQUEST) {
         true => words.iter().any(|word| word.eq_ignore_ascii_case(b"BLOCK")),
         false => spec.flags.contains(Flags::BLOCKING),
     };
@@ -99,9 +102,9 @@ fn effect(spec: &CommandSpec, words: &[Vec<u8>]) -> Result<CommandEffect, &'stat
     } else if spec.key_specs.is_empty() && !is_in(Categories::SEARCH) {
         Err(ADMINISTERS)
     } else if spec.flags.contains(Flags::READONLY) {
-        Ok(CommandEffect::Reads)
+        Ok(CommandAccessKind::Reads)
     } else {
-        Ok(CommandEffect::Writes)
+        Ok(CommandAccessKind::Writes)
     }
 }
 

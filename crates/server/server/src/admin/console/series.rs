@@ -19,14 +19,14 @@ pub const MAX_EVENTS: usize = 500;
 
 /// One value for each of `history::COLUMNS`. Latencies and the hit ratio are `None` for an interval
 /// without requests.
-pub type Point = Vec<Option<f64>>;
+pub type DataPoint = Vec<Option<f64>>;
 
 type EventFields = (u64, String, String, BTreeSet<u16>);
 
 #[derive(Default)]
-pub struct Series {
+pub struct TimeSeries {
     /// The data points, oldest first.
-    points: VecDeque<Point>,
+    points: VecDeque<DataPoint>,
     pub events: VecDeque<Event>,
 }
 
@@ -35,8 +35,8 @@ fn time(point: &[Option<f64>]) -> u64 {
     point.first().copied().flatten().unwrap_or(0.0) as u64
 }
 
-impl Series {
-    pub fn add_point(&mut self, point: Point) {
+impl TimeSeries {
+    pub fn add_point(&mut self, point: DataPoint) {
         // The clock may have jumped backward, so drop any points that are not older than the new
         // one.
         self.points.truncate(self.points.partition_point(|it| time(it) < time(&point)));
@@ -69,9 +69,9 @@ impl Series {
         json!([self.points_since(since), events.collect::<Value>()]).to_string()
     }
 
-    /// Adds the points and events from JSON produced by [`encode`](Series::encode).
+    /// Adds the points and events from JSON produced by [`encode`](TimeSeries::encode).
     pub fn extend(&mut self, encoded: &str) -> serde_json::Result<()> {
-        let (points, events): (Vec<Point>, Vec<EventFields>) = serde_json::from_str(encoded)?;
+        let (points, events): (Vec<DataPoint>, Vec<EventFields>) = serde_json::from_str(encoded)?;
         points.into_iter().for_each(|point| self.add_point(point));
         let event = |(time, tone, text, shards)| Event { time, tone, text, shards };
         self.add_events(events.into_iter().map(event));
@@ -85,8 +85,8 @@ mod tests {
 
     #[test]
     fn a_copy_follows_the_last_hour_without_repeating_anything() {
-        let mut own = Series::default();
-        let mut copy = Series::default();
+        let mut own = TimeSeries::default();
+        let mut copy = TimeSeries::default();
         for second in 0..1000_u32 {
             own.add_point(vec![Some(second.into()), None]);
             let time = u64::from(second) * 1000;

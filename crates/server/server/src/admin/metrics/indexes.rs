@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use aryavarth_indexer::Status;
+use aryavarth_indexer::SearchIndexStatus;
 use prometheus_client::metrics::MetricType;
 
 use super::Page;
@@ -10,7 +10,7 @@ use crate::search::status;
 use crate::server::Server;
 
 /// A gauge's name, its help text, and the function that extracts its value.
-type Gauge = (&'static str, &'static str, fn(&Status) -> usize);
+type Gauge = (&'static str, &'static str, fn(&SearchIndexStatus) -> usize);
 
 const GAUGES: [Gauge; 6] = [
     ("aryavarth_search_index_percent", "How much of the index is built", |it| it.percent),

@@ -11,7 +11,7 @@
 use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use aryavarth_node::status::{ClusterCondition, Diagnosis};
+use aryavarth_node::status::{ClusterCondition, ConnectionDiagnosis};
 use aryavarth_node::{ClusterHandle, LeadershipCounts};
 use aryavarth_replication::{
     EntryId, EntryIndex, GroupStatus, MemberStatus, Role, SnapshotProgress,
@@ -37,7 +37,7 @@ fn labels(
     group: &GroupStatus,
     member: Option<&MemberStatus>,
 ) -> Vec<(&'static str, String)> {
-    let shard = mode.choose(Some(("shard", group.shard.to_string())), None);
+    let shard = mode.select_by_mode(Some(("shard", group.shard.to_string())), None);
     let node = member.map(|member| ("node", member.node.to_string()));
     shard.into_iter().chain(node).collect()
 }
@@ -81,11 +81,14 @@ fn write_node_metrics(
     )
 }
 
-fn write_reachability_metrics(page: &mut Page<'_>, diagnoses: &[Diagnosis]) -> fmt::Result {
+fn write_reachability_metrics(
+    page: &mut Page<'_>,
+    diagnoses: &[ConnectionDiagnosis],
+) -> fmt::Result {
     let help = "1 for each node to which other nodes cannot connect, with the cause";
     let mut family =
         page.describe("aryavarth_cluster_unreachable", help, None, MetricType::Gauge)?;
-    for Diagnosis { node, cause, .. } in diagnoses {
+    for ConnectionDiagnosis { node, cause, .. } in diagnoses {
         let labels = [("node", node.to_string()), ("cause", cause.to_string())];
         family.encode_family(&labels)?.encode_gauge(&1_u64)?;
     }
@@ -179,7 +182,7 @@ fn write_replica_metrics(page: &mut Page<'_>, mode: Mode, statuses: &[GroupStatu
     })?;
     each("aryavarth_shard_applied", "The last entry that reads see", &|of| of_id(of.applied))?;
     each("aryavarth_shard_unapplied", "Entries that a majority has and reads do not see", &|of| {
-        of.lag()
+        of.apply_lag()
     })?;
     each(
         "aryavarth_shard_log_entries",

@@ -20,7 +20,7 @@ pub(super) fn write_latency_metrics(page: &mut Page<'_>, stats: &Stats) -> fmt::
         let waits = stats.reply_latencies(kind);
         let labels = [("kind", name)];
         let sum = waits.sum() as f64 * NANOSECONDS.scale;
-        let buckets = NANOSECONDS.buckets(&waits.counts());
+        let buckets = NANOSECONDS.buckets(&waits.bucket_counts());
         let mut one = family.encode_family(&labels)?;
         one.encode_histogram::<NoLabelSet>(sum, waits.count(), &buckets, None)?;
     }

@@ -72,7 +72,7 @@ impl CatalogLock<'_> {
     ///
     /// # Errors
     /// Fails if another node changed the catalog concurrently, or if the meta group has no leader.
-    pub fn commit_in_topology(
+    pub fn commit_to_topology(
         self,
         data: &Data,
         primary: &Primary,

@@ -29,7 +29,7 @@ fn run_on_node(
     reply: &mut Reply<'_>,
     work: impl FnOnce(&Arc<ClusterNode>) -> Result<(), NodeError> + Send + 'static,
 ) -> CommandResult {
-    cx.offload_ok(reply, move |server| {
+    cx.offload_and_reply_ok(reply, move |server| {
         work(running_node(server.cluster.as_deref())?).map_err(command_error)
     })
 }
@@ -39,7 +39,7 @@ fn submit_admin_request(
     request: AdminRequest,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    run_on_node(cx, reply, move |node| node.request(request))
+    run_on_node(cx, reply, move |node| node.execute_admin_request(request))
 }
 
 /// Resolves the argument at index `number` to a node ID.
@@ -138,7 +138,7 @@ pub(in crate::command) fn recover(
         let recovery =
             node.runtime_handle().block_on(aryavarth_node::recover(node, code.as_deref()));
         let recovery = recovery.map_err(command_error)?;
-        reply.array(recovery.lines.len() + 1);
+        reply.array_header(recovery.lines.len() + 1);
         recovery.lines.iter().for_each(|line| reply.bulk(line.as_bytes()));
         let last = match code {
             Some(_) => "recovered".to_owned(),
@@ -190,7 +190,7 @@ pub(in crate::command) fn transfer(
 
 /// Parses a shard number, where 0 denotes the meta group.
 fn shard(cx: &ServerContext<'_, '_>, word: &[u8]) -> Result<ShardId, CommandError> {
-    let shards = cluster(cx)?.shards.slots().map();
+    let shards = cluster(cx)?.shards.slots().shard_map();
     let shards = shards.ok_or_else(|| no_cluster_error(cx.server().cluster.as_deref()))?;
     let number = parse_integer(word)?;
     let shard = u16::try_from(number).ok().map(ShardId);
@@ -241,7 +241,7 @@ pub(in crate::command) fn init(
         }
     }
     cx.offload(reply, move |server, reply| {
-        reply.count(
+        reply.unsigned_integer(
             running_node(server.cluster.as_deref())?
                 .init(shards, replicas)
                 .map_err(command_error)?,
@@ -265,7 +265,7 @@ pub(in crate::command) fn meet(
     let host = std::str::from_utf8(&args[2]).map_err(|_| invalid())?;
     let port = integer::parse_i64(&args[3]).and_then(|port| u16::try_from(port).ok());
     let member = Address::new(host, port.ok_or_else(invalid)?).map_err(|_| invalid())?;
-    run_on_node(cx, reply, move |node| node.meet(member.to_string()))
+    run_on_node(cx, reply, move |node| node.start_joining(member.to_string()))
 }
 
 /// `CLUSTER REPLICATION-FACTOR n`

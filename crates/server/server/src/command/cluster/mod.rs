@@ -21,9 +21,9 @@ use admin::{
     drain, enable_sharding, finalize, init, meet, rebalance, recover, remove, replication_factor,
     set_address, transfer, undrain,
 };
-use aryavarth_acl::spec::{Properties, RunsOn, SpecialCommand, arg};
+use aryavarth_acl::spec::{CommandProperties, ExecutingNode, SpecialCommand, arg};
 use aryavarth_commands::help;
-use aryavarth_keyspace::ReadFrom;
+use aryavarth_keyspace::ReadPreference;
 use aryavarth_keyspace::error::{
     CommandError, CommandResult, LOADING, parse_integer, truncate_for_error,
 };
@@ -41,15 +41,15 @@ use crate::replicated_status;
 use crate::run::ServerContext;
 
 pub(super) const COMMANDS: &[Command] = &[
-    Command::container("cluster", SUBCOMMANDS).property(Properties::MANAGES_CLUSTER).docs(
+    Command::container("cluster", SUBCOMMANDS).property(CommandProperties::MANAGES_CLUSTER).docs(
         "Shows and changes the nodes and shards of a cluster",
         "3.0.0",
         "See each subcommand",
     ),
     Command::new("readonly", read_only)
-        .special(SpecialCommand::ReadOnly)
-        .runs_on(RunsOn::Node)
-        .property(Properties::CHANGES_SESSION)
+        .special_case(SpecialCommand::ReadOnly)
+        .runs_on(ExecutingNode::Node)
+        .property(CommandProperties::CHANGES_SESSION)
         .arity(-1)
         .flags("fast loading stale")
         .categories("connection")
@@ -60,9 +60,9 @@ pub(super) const COMMANDS: &[Command] = &[
         )
         .arguments(&[arg::integer("milliseconds").token("MAXSTALENESS").optional()]),
     Command::new("readwrite", read_write)
-        .special(SpecialCommand::ReadWrite)
-        .runs_on(RunsOn::Node)
-        .property(Properties::CHANGES_SESSION)
+        .special_case(SpecialCommand::ReadWrite)
+        .runs_on(ExecutingNode::Node)
+        .property(CommandProperties::CHANGES_SESSION)
         .arity(1)
         .flags("fast loading stale")
         .categories("connection")
@@ -76,7 +76,7 @@ pub(super) const COMMANDS: &[Command] = &[
 
 const SUBCOMMANDS: &[Command] = &[
     Command::new("cluster|slots", slots)
-        .property(Properties::REPORTS)
+        .property(CommandProperties::ALLOWED_IN_CONSOLE)
         .arity(2)
         .flags("loading stale")
         .tips(&["nondeterministic_output"])
@@ -87,7 +87,7 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .deprecated("7.0.0", "`CLUSTER SHARDS`"),
     Command::new("cluster|shards", shards)
-        .property(Properties::REPORTS)
+        .property(CommandProperties::ALLOWED_IN_CONSOLE)
         .arity(2)
         .flags("loading stale")
         .tips(&["nondeterministic_output"])
@@ -97,7 +97,7 @@ const SUBCOMMANDS: &[Command] = &[
             "O(N) for N nodes and shards",
         ),
     Command::new("cluster|nodes", nodes)
-        .property(Properties::REPORTS)
+        .property(CommandProperties::ALLOWED_IN_CONSOLE)
         .arity(2)
         .flags("stale")
         .tips(&["nondeterministic_output"])
@@ -107,7 +107,7 @@ const SUBCOMMANDS: &[Command] = &[
             "O(N) for N nodes and shards",
         ),
     Command::new("cluster|info", info)
-        .property(Properties::REPORTS)
+        .property(CommandProperties::ALLOWED_IN_CONSOLE)
         .arity(2)
         .flags("stale")
         .tips(&["nondeterministic_output"])
@@ -116,24 +116,24 @@ const SUBCOMMANDS: &[Command] = &[
             "3.0.0",
             "O(N) for N nodes and shards",
         ),
-    Command::new("cluster|myid", my_id).property(Properties::REPORTS).arity(2).flags("stale").docs(
-        "Names this node",
-        "3.0.0",
-        "O(1)",
-    ),
+    Command::new("cluster|myid", my_id)
+        .property(CommandProperties::ALLOWED_IN_CONSOLE)
+        .arity(2)
+        .flags("stale")
+        .docs("Names this node", "3.0.0", "O(1)"),
     Command::new("cluster|myshardid", my_id).arity(2).flags("stale").docs(
         "Works as CLUSTER MYID, as each node leads its own choice of shards",
         "7.2.0",
         "O(1)",
     ),
     Command::new("cluster|keyslot", key_slot)
-        .property(Properties::REPORTS)
+        .property(CommandProperties::ALLOWED_IN_CONSOLE)
         .arity(3)
         .flags("stale")
         .docs("Computes the slot to which a key belongs", "3.0.0", "O(N) for N bytes of the key")
         .arguments(&[arg::string("key")]),
     Command::new("cluster|countkeysinslot", count_keys_in_slot)
-        .property(Properties::REPORTS)
+        .property(CommandProperties::ALLOWED_IN_CONSOLE)
         .arity(3)
         .flags("stale")
         .docs(
@@ -143,7 +143,7 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::integer("slot")]),
     Command::new("cluster|getkeysinslot", get_keys_in_slot)
-        .property(Properties::REPORTS)
+        .property(CommandProperties::ALLOWED_IN_CONSOLE)
         .arity(4)
         .flags("stale")
         .tips(&["nondeterministic_output"])
@@ -182,7 +182,7 @@ const SUBCOMMANDS: &[Command] = &[
         .deprecated("5.0.0", "`CLUSTER REPLICAS`")
         .arguments(&[arg::string("node-id")]),
     Command::new("cluster|repair", repair)
-        .property(Properties::AUDITED)
+        .property(CommandProperties::AUDITED)
         .arity(3)
         .flags("write admin noscript")
         .key(2, "RW access update")
@@ -202,7 +202,7 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::token("groups", "GROUPS").optional()]),
     Command::new("cluster|drain", drain)
-        .property(Properties::AUDITED)
+        .property(CommandProperties::AUDITED)
         .arity(-3)
         .flags("admin noscript stale no_multi")
         .docs(
@@ -212,13 +212,13 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::integer("id"), arg::token("force", "FORCE").optional()]),
     Command::new("cluster|undrain", undrain)
-        .property(Properties::AUDITED)
+        .property(CommandProperties::AUDITED)
         .arity(3)
         .flags("admin noscript stale no_multi")
         .docs("Ends the drain of a node, which stays in the cluster", "7.2.0", "O(1)")
         .arguments(&[arg::integer("id")]),
     Command::new("cluster|set-address", set_address)
-        .property(Properties::AUDITED)
+        .property(CommandProperties::AUDITED)
         .arity(4)
         .flags("admin noscript stale no_multi")
         .docs(
@@ -228,7 +228,7 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::integer("id"), arg::string("peer-address")]),
     Command::new("cluster|recover", recover)
-        .property(Properties::AUDITED)
+        .property(CommandProperties::AUDITED)
         .arity(-2)
         .flags("admin noscript stale no_multi")
         .docs(
@@ -238,7 +238,7 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::string("code").token("CONFIRM").optional()]),
     Command::new("cluster|remove", remove)
-        .property(Properties::AUDITED)
+        .property(CommandProperties::AUDITED)
         .arity(-3)
         .flags("admin noscript stale no_multi")
         .docs(
@@ -252,7 +252,7 @@ const SUBCOMMANDS: &[Command] = &[
                 .optional(),
         ]),
     Command::new("cluster|rebalance", rebalance)
-        .property(Properties::AUDITED)
+        .property(CommandProperties::AUDITED)
         .arity(2)
         .flags("admin noscript stale no_multi")
         .docs(
@@ -261,7 +261,7 @@ const SUBCOMMANDS: &[Command] = &[
             "O(N) for N shards",
         ),
     Command::new("cluster|finalize", finalize)
-        .property(Properties::AUDITED)
+        .property(CommandProperties::AUDITED)
         .arity(2)
         .flags("admin noscript stale no_multi")
         .docs(
@@ -270,7 +270,7 @@ const SUBCOMMANDS: &[Command] = &[
             "O(N) for N nodes",
         ),
     Command::new("cluster|transfer", transfer)
-        .property(Properties::AUDITED)
+        .property(CommandProperties::AUDITED)
         .arity(4)
         .flags("admin noscript stale no_multi")
         .docs(
@@ -283,7 +283,7 @@ const SUBCOMMANDS: &[Command] = &[
             arg::integer("id"),
         ]),
     Command::new("cluster|init", init)
-        .property(Properties::AUDITED)
+        .property(CommandProperties::AUDITED)
         .arity(-2)
         .flags("admin noscript stale no_multi")
         .docs(
@@ -301,7 +301,7 @@ const SUBCOMMANDS: &[Command] = &[
             .optional(),
         ]),
     Command::new("cluster|meet", meet)
-        .property(Properties::AUDITED)
+        .property(CommandProperties::AUDITED)
         .arity(4)
         .flags("admin noscript stale no_multi")
         .docs(
@@ -311,7 +311,7 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::block("member", &[arg::string("host"), arg::integer("port")])]),
     Command::new("cluster|replication-factor", replication_factor)
-        .property(Properties::AUDITED)
+        .property(CommandProperties::AUDITED)
         .arity(3)
         .flags("admin noscript stale no_multi")
         .docs(
@@ -321,12 +321,12 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::integer("nodes")]),
     Command::new("cluster|enable-sharding", enable_sharding)
-        .property(Properties::AUDITED)
+        .property(CommandProperties::AUDITED)
         .arity(2)
         .flags("admin noscript stale no_multi")
         .docs("Turns a replicated server into a sharded cluster, permanently", "7.2.0", "O(1)"),
     Command::new("cluster|help", |cx, _, reply| help::reply_with_help(cx.spec, SUBCOMMANDS, reply))
-        .special(SpecialCommand::Help)
+        .special_case(SpecialCommand::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of CLUSTER", "5.0.0", "O(1)"),
@@ -366,7 +366,7 @@ fn running_node(cluster: Option<&ClusterHandle>) -> Result<&Arc<ClusterNode>, Co
 pub(crate) fn no_cluster_error(cluster: Option<&ClusterHandle>) -> CommandError {
     match cluster {
         Some(cluster) if cluster.is_starting() => LOADING,
-        Some(cluster) if cluster.awaits_init() => AWAITS_INIT,
+        Some(cluster) if cluster.is_awaiting_init() => AWAITS_INIT,
         _ => NOT_IN_CLUSTER,
     }
 }
@@ -385,7 +385,7 @@ fn answer(
 fn node(view: &RedisView<'_>, word: &[u8]) -> Result<NodeId, CommandError> {
     let unknown = || CommandError::new(format!("ERR Unknown node {}", truncate_for_error(word)));
     let text = std::str::from_utf8(word).map_err(|_| unknown())?.to_ascii_lowercase();
-    let cluster = view.topology.cluster();
+    let cluster = view.topology.cluster_id();
     let mut ids = view.topology.nodes().map(|node| node.id);
     ids.find(|id| NodeName::from_ids(cluster, *id).to_string() == text || id.to_string() == text)
         .ok_or_else(unknown)
@@ -430,7 +430,7 @@ fn info(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> C
 /// Returns the text of `CLUSTER INFO`. A node without a cluster replies like a Redis node that has
 /// no slots.
 fn info_text(view: &ClusterView) -> String {
-    view.redis_view().map_or_else(replies::info_without_cluster, |view| view.info_text())
+    view.redis_view().map_or_else(replies::unjoined_cluster_info, |view| view.info_text())
 }
 
 /// `CLUSTER MYID` and `CLUSTER MYSHARDID`, which both reply with the node's name. In Redis, a
@@ -438,7 +438,9 @@ fn info_text(view: &ClusterView) -> String {
 /// chosen per shard rather than per node.
 fn my_id(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     answer(cx, |view| {
-        reply.bulk(NodeName::from_ids(view.topology.cluster(), view.myself).to_string().as_bytes());
+        reply.bulk(
+            NodeName::from_ids(view.topology.cluster_id(), view.myself).to_string().as_bytes(),
+        );
         Ok(())
     })
 }
@@ -460,7 +462,7 @@ fn links(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> 
 /// Returns the number of links that `CLUSTER LINKS` lists.
 pub(crate) fn link_count(cluster: &ClusterHandle) -> usize {
     let view = cluster.views.latest_view();
-    view.redis_view().map_or(0, |view| replies::linked_nodes(&view).len())
+    view.redis_view().map_or(0, |view| replies::reachable_peers(&view).len())
 }
 
 /// `CLUSTER COUNT-FAILURE-REPORTS node-id`: replies 0 or 1, because only the meta group's leader
@@ -486,7 +488,7 @@ fn replicas(
 ) -> CommandResult {
     answer(cx, |view| {
         node(view, &args[2])?;
-        reply.array(0);
+        reply.array_header(0);
         Ok(())
     })
 }
@@ -504,7 +506,7 @@ fn read_only(
         _ => return Err(CommandError::Syntax),
     };
     cx.session.client().flags().record_cluster_command();
-    cx.session.set_read_preference(ReadFrom::Replicas { max_staleness });
+    cx.session.set_read_preference(ReadPreference::Replicas { max_staleness });
     reply.ok();
     Ok(())
 }
@@ -519,7 +521,7 @@ fn parse_staleness(word: &[u8]) -> Result<Duration, CommandError> {
 /// `READWRITE`
 fn read_write(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     cluster(cx)?;
-    cx.session.set_read_preference(ReadFrom::Leader);
+    cx.session.set_read_preference(ReadPreference::Leader);
     reply.ok();
     Ok(())
 }
@@ -553,7 +555,7 @@ fn status(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>)
     cx.offload(reply, move |server, reply| {
         let node = running_node(server.cluster.as_deref())?;
         let mut status = node.status().map_err(command_error)?;
-        status.configuration = Some(compare::status(
+        status.configuration = Some(compare::cluster_config_status(
             server.cluster.as_deref(),
             &node.collect_config_profiles(&status),
         ));

@@ -39,7 +39,7 @@ pub(in crate::command) fn get_keys_in_slot(
         return Err(CommandError::text("ERR Invalid slot or number of keys"));
     };
     if most == 0 || !has_local_replica(cluster, slot) {
-        reply.array(0);
+        reply.array_header(0);
         return Ok(());
     }
     all_keys::reply_with_slot_keys(&mut cx.data_context(), slot, most, reply)

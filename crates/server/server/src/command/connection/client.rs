@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use aryavarth_acl::spec::arg::{self, Argument};
-use aryavarth_acl::spec::{Properties, RunsOn, SpecialCommand};
+use aryavarth_acl::spec::{CommandProperties, ExecutingNode, SpecialCommand};
 use aryavarth_commands::counts::parse_count;
 use aryavarth_commands::help;
 use aryavarth_commands::keywords::parse_keyword;
@@ -31,8 +31,8 @@ use crate::command::{Command, registry};
 use crate::run::ServerContext;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::container("client", SUBCOMMANDS)
-    .property(Properties::KEEPS_CACHING_CHOICE)
-    .property(Properties::CHANGES_SESSION)
+    .property(CommandProperties::KEEPS_CACHING_CHOICE)
+    .property(CommandProperties::CHANGES_SESSION)
     .docs("Shows and controls connections", "2.4.0", "See each subcommand")];
 
 const SUBCOMMANDS: &[Command] = &[
@@ -47,7 +47,7 @@ const SUBCOMMANDS: &[Command] = &[
         .tips(&["nondeterministic_output"])
         .docs("Describes this connection, as a line of CLIENT LIST", "6.2.0", "O(1)"),
     Command::new("client|list", list)
-        .property(Properties::REPORTS)
+        .property(CommandProperties::ALLOWED_IN_CONSOLE)
         .arity(-2)
         .flags("admin noscript loading stale")
         .tips(&["nondeterministic_output"])
@@ -71,7 +71,7 @@ const SUBCOMMANDS: &[Command] = &[
                 .since("6.2.0"),
         ]),
     Command::new("client|kill", kill)
-        .property(Properties::NEEDS_NO_KEY_LOCK)
+        .property(CommandProperties::NEEDS_NO_KEY_LOCK)
         .arity(-3)
         .flags("admin noscript loading stale")
         .docs(
@@ -111,7 +111,7 @@ const SUBCOMMANDS: &[Command] = &[
             ],
         )]),
     Command::new("client|setname", set_name)
-        .runs_on(RunsOn::Node)
+        .runs_on(ExecutingNode::Node)
         .arity(3)
         .flags("noscript loading stale")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
@@ -123,12 +123,12 @@ const SUBCOMMANDS: &[Command] = &[
         .docs("Accepts the capabilities that a client of Valkey announces", "8.0.0", "O(1)")
         .arguments(&[arg::string("capability").multiple()]),
     Command::new("client|getname", get_name)
-        .runs_on(RunsOn::Node)
+        .runs_on(ExecutingNode::Node)
         .arity(2)
         .flags("noscript loading stale")
         .docs("Reads the name that CLIENT SETNAME gave this connection", "2.6.9", "O(1)"),
     Command::new("client|setinfo", set_info)
-        .runs_on(RunsOn::Node)
+        .runs_on(ExecutingNode::Node)
         .arity(4)
         .flags("noscript loading stale")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
@@ -148,7 +148,7 @@ const SUBCOMMANDS: &[Command] = &[
         .docs("Keeps this connection's commands from marking keys as used", "7.2.0", "O(1)")
         .arguments(&[arg::one_of("enabled", ON_OR_OFF)]),
     Command::new("client|pause", pause)
-        .special(SpecialCommand::ClientPause)
+        .special_case(SpecialCommand::ClientPause)
         .arity(-3)
         .flags("admin noscript loading stale")
         .docs(
@@ -163,7 +163,7 @@ const SUBCOMMANDS: &[Command] = &[
                 .since("6.2.0"),
         ]),
     Command::new("client|unpause", unpause)
-        .special(SpecialCommand::ClientUnpause)
+        .special_case(SpecialCommand::ClientUnpause)
         .arity(2)
         .flags("admin noscript loading stale")
         .docs("Ends a CLIENT PAUSE early", "6.2.0", "O(N) for N waiting clients"),
@@ -235,7 +235,7 @@ const SUBCOMMANDS: &[Command] = &[
         "O(1)",
     ),
     Command::new("client|help", |cx, _, reply| help::reply_with_help(cx.spec, SUBCOMMANDS, reply))
-        .special(SpecialCommand::Help)
+        .special_case(SpecialCommand::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of CLIENT", "5.0.0", "O(1)"),
@@ -339,7 +339,7 @@ fn list(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
 const MAX_NAME_LENGTH: usize = 1024;
 
 /// Validates a connection name chosen by a client, and returns it as a string.
-pub(crate) fn checked_name(name: &[u8]) -> Result<&str, CommandError> {
+pub(crate) fn validate_client_name(name: &[u8]) -> Result<&str, CommandError> {
     check_length(name)?;
     printable(name).ok_or(CommandError::text(
         "ERR Client names cannot contain spaces, newlines or special characters.",
@@ -364,8 +364,8 @@ fn set_name(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let name = checked_name(&args[2])?.to_owned();
-    cx.session.client().set_names(|names| names.name = name);
+    let name = validate_client_name(&args[2])?.to_owned();
+    cx.session.client().update_names(|names| names.name = name);
     reply.ok();
     Ok(())
 }
@@ -393,7 +393,7 @@ fn set_info(
             "ERR {attribute} cannot contain spaces, newlines or special characters."
         ))
     })?;
-    cx.session.client().set_names(|names| {
+    cx.session.client().update_names(|names| {
         let of_library = args.matches_keyword(2, "LIB-NAME");
         let name = if of_library { &mut names.library } else { &mut names.library_version };
         *name = value.to_owned();
@@ -453,23 +453,23 @@ fn pause(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
         _ => return Err(CommandError::WrongArguments("client|pause")),
     };
     let span = BlockTimeout::parse_millis(&args[2])?.duration().unwrap_or_default();
-    cx.server().clients.pause().begin(which, span);
+    cx.server().clients.pause_state().begin(which, span);
     // No other write may become visible after the reply, so the reply must wait for all writes in
     // progress.
     if cx.mode == CommandMode::Transaction {
-        cx.data_context().for_each_uncommitted(|_| ());
+        cx.data_context().for_each_uncommitted_write(|_| ());
         reply.ok();
         return Ok(());
     }
     let written = cx.data_context().propose_open_batches();
     // A command that holds a write queue's lock may be about to start a background job. To avoid
     // missing that job, list the jobs only after every queue has been locked once.
-    let writers = cx.server().jobs.writing_jobs();
+    let writers = cx.server().jobs.pending_write_jobs();
     if written.is_empty() && writers.all_finished() {
         reply.ok();
         return Ok(());
     }
-    cx.offload_ok(reply, move |server| {
+    cx.offload_and_reply_ok(reply, move |server| {
         server.data.await_batches(&written)?;
         writers.wait_until_finished();
         Ok(())
@@ -479,8 +479,8 @@ fn pause(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
 /// `CLIENT UNPAUSE`
 fn unpause(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let server = cx.server();
-    server.clients.pause().end();
-    server.workers.wake();
+    server.clients.pause_state().end();
+    server.workers.wake_all();
     reply.ok();
     Ok(())
 }
@@ -515,7 +515,7 @@ fn unblock(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>
     let id = u64::try_from(parse_integer(&args[2])?).ok();
     let client = id.and_then(|id| cx.server().clients.get(ClientId(id)));
     let was_blocked =
-        client.is_some_and(|client| cx.server().workers.unblock(&client, unblock_reply));
+        client.is_some_and(|client| cx.server().workers.unblock_client(&client, unblock_reply));
     reply.integer(i64::from(was_blocked));
     Ok(())
 }

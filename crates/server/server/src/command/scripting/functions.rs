@@ -6,16 +6,16 @@
 
 use std::sync::Arc;
 
-use aryavarth_acl::spec::{Properties, RunsOn, SpecialCommand, arg};
+use aryavarth_acl::spec::{CommandProperties, ExecutingNode, SpecialCommand, arg};
 use aryavarth_base::clock;
 use aryavarth_base::containment::contain_panic;
 use aryavarth_commands::help;
-use aryavarth_commands::keywords::is_flush_mode;
+use aryavarth_commands::keywords::is_valid_flush_mode;
 use aryavarth_keyspace::Data;
 use aryavarth_keyspace::error::{CommandError, CommandResult, truncate_for_error};
 use aryavarth_lua::Library;
 use aryavarth_resp::{Args, Reply};
-use aryavarth_types::catalog::{self, CatalogEntry, IfExists};
+use aryavarth_types::catalog::{self, CatalogEntry, ConflictPolicy};
 use aryavarth_types::{glob, integer, rdb};
 
 use super::{FLAGS, validate_key_count};
@@ -34,36 +34,35 @@ use crate::server::Server;
 const CHANGE: &str = "write noscript no_multi";
 const TO_ALL: &[&str] = &["request_policy:all_shards", "response_policy:all_succeeded"];
 
-pub(crate) const COMMANDS: &[Command] = &[
-    Command::new("fcall", call)
-        .special(SpecialCommand::Fcall)
-        .arity(-3)
-        .flags(FLAGS)
-        .counted_keys(2, 1, "RW access update")
-        .docs(
-            "Runs a stored Lua function as one atomic step",
-            "7.0.0",
-            "That of the Lua code, and of the commands that it calls",
-        )
-        .arguments(ARGUMENTS),
-    Command::new("fcall_ro", call)
-        .special(SpecialCommand::Fcall)
-        .arity(-3)
-        .flags("readonly")
-        .flags(FLAGS)
-        .counted_keys(2, 1, "RO access")
-        .docs(
-            "Runs a stored Lua function that has the flag no-writes",
-            "7.0.0",
-            "That of the Lua code, and of the commands that it calls",
-        )
-        .arguments(ARGUMENTS),
-    Command::container("function", SUBCOMMANDS).property(Properties::MAY_TAKE_LONG).docs(
-        "Manages the stored libraries of Lua functions",
-        "7.0.0",
-        "See each subcommand",
-    ),
-];
+pub(crate) const COMMANDS: &[Command] =
+    &[
+        Command::new("fcall", call)
+            .special_case(SpecialCommand::Fcall)
+            .arity(-3)
+            .flags(FLAGS)
+            .counted_keys(2, 1, "RW access update")
+            .docs(
+                "Runs a stored Lua function as one atomic step",
+                "7.0.0",
+                "That of the Lua code, and of the commands that it calls",
+            )
+            .arguments(ARGUMENTS),
+        Command::new("fcall_ro", call)
+            .special_case(SpecialCommand::Fcall)
+            .arity(-3)
+            .flags("readonly")
+            .flags(FLAGS)
+            .counted_keys(2, 1, "RO access")
+            .docs(
+                "Runs a stored Lua function that has the flag no-writes",
+                "7.0.0",
+                "That of the Lua code, and of the commands that it calls",
+            )
+            .arguments(ARGUMENTS),
+        Command::container("function", SUBCOMMANDS)
+            .property(CommandProperties::MAY_TAKE_LONG)
+            .docs("Manages the stored libraries of Lua functions", "7.0.0", "See each subcommand"),
+    ];
 
 const ARGUMENTS: &[arg::Argument] = &[
     arg::string("function"),
@@ -74,7 +73,7 @@ const ARGUMENTS: &[arg::Argument] = &[
 
 const SUBCOMMANDS: &[Command] = &[
     Command::new("function|load", load)
-        .special(SpecialCommand::FunctionLoad)
+        .special_case(SpecialCommand::FunctionLoad)
         .arity(-3)
         .flags(CHANGE)
         .flags("denyoom")
@@ -142,7 +141,7 @@ const SUBCOMMANDS: &[Command] = &[
             .optional(),
         ]),
     Command::new("function|stats", stats)
-        .runs_on(RunsOn::NodeWithScript)
+        .runs_on(ExecutingNode::NodeWithScript)
         .arity(2)
         .flags("noscript allow_busy")
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
@@ -152,7 +151,7 @@ const SUBCOMMANDS: &[Command] = &[
             "O(N) for N libraries",
         ),
     Command::new("function|kill", kill)
-        .runs_on(RunsOn::NodeWithScript)
+        .runs_on(ExecutingNode::NodeWithScript)
         .arity(2)
         .flags("noscript allow_busy")
         .tips(&["request_policy:all_shards", "response_policy:one_succeeded"])
@@ -160,7 +159,7 @@ const SUBCOMMANDS: &[Command] = &[
     Command::new("function|help", |cx, _, reply| {
         help::reply_with_help(cx.spec, SUBCOMMANDS, reply)
     })
-    .special(SpecialCommand::Help)
+    .special_case(SpecialCommand::Help)
     .arity(2)
     .flags("loading stale")
     .docs("Lists the subcommands of FUNCTION", "7.0.0", "O(1)"),
@@ -186,8 +185,9 @@ fn change(
 ) -> CommandResult {
     let permissions = IndexPermissions::from_context(cx);
     cx.offload(reply, move |server, reply| {
-        let change =
-            |all: &mut Catalog| permissions.apply_entries_checked(all, |all| change(server, all));
+        let change = |all: &mut Catalog| {
+            permissions.apply_entries_if_permitted(all, |all| change(server, all))
+        };
         server.catalog.apply_change(&server.data, &server.primary, change)?;
         match name {
             Some(name) => reply.bulk(name.as_bytes()),
@@ -205,7 +205,7 @@ fn load(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
         return Err(CommandError::from_reason(format!("Unknown option given: {unknown}")));
     }
     let code = args[last].to_vec();
-    let wanted = if last > 2 { IfExists::Replace } else { IfExists::Refuse };
+    let wanted = if last > 2 { ConflictPolicy::Replace } else { ConflictPolicy::Refuse };
     let library = Library::new(&code).map_err(CommandError::from_reason)?;
     let name = library.name().to_owned();
     let origin = LibraryOrigin::from_sender(cx.session.request_origin());
@@ -223,7 +223,7 @@ fn load(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
 /// Fails if the server is shutting down. Loading a library can take half a second, and shutdown
 /// must not wait for many of them.
 fn check_not_closing(data: &Data) -> CommandResult {
-    match data.shutdown().is_closing() {
+    match data.shutdown_signal().is_closing() {
         true => Err(CommandError::retry("TRYAGAIN The server stops; no library was loaded")),
         false => Ok(()),
     }
@@ -231,10 +231,15 @@ fn check_not_closing(data: &Data) -> CommandResult {
 
 /// Returns the conflict policy for `entry`. In a sharded cluster, an identical library is not a
 /// conflict, because the client may have sent it to another master first.
-fn policy(data: &Data, libraries: &Libraries, entry: &CatalogEntry, wanted: IfExists) -> IfExists {
+fn policy(
+    data: &Data,
+    libraries: &Libraries,
+    entry: &CatalogEntry,
+    wanted: ConflictPolicy,
+) -> ConflictPolicy {
     let CatalogEntry::Library(code) = entry else { return wanted };
     let is_repeated = data.is_sharded() && libraries.iter().any(|it| it.library.code() == code);
-    if is_repeated { IfExists::Replace } else { wanted }
+    if is_repeated { ConflictPolicy::Replace } else { wanted }
 }
 
 /// `FUNCTION DELETE library`
@@ -252,7 +257,7 @@ fn flush(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
     if args.len() > 3 {
         return Err(CommandError::wrong_subcommand("FUNCTION", &args[1]));
     }
-    if !is_flush_mode(args.starting_at(2)) {
+    if !is_valid_flush_mode(args.starting_at(2)) {
         return Err(CommandError::text("ERR FUNCTION FLUSH only supports SYNC|ASYNC option"));
     }
     let clear = |_: &Server, catalog: &mut Catalog| {
@@ -287,25 +292,27 @@ fn list(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
         pattern.as_ref().is_none_or(|pattern| pattern.matches(name.as_bytes()))
     };
     let shown: Vec<&Arc<LoadedLibrary>> = libraries.iter().filter(is_shown).collect();
-    reply.array(shown.len());
+    reply.array_header(shown.len());
     shown.into_iter().for_each(|loaded| write_library(reply, loaded, with_code));
     Ok(())
 }
 
 fn write_library(reply: &mut Reply<'_>, loaded: &LoadedLibrary, with_code: bool) {
-    reply.map(if with_code { 4 } else { 3 });
-    reply.field("library_name").bulk(loaded.library.name().as_bytes());
-    reply.field("engine").bulk(b"LUA");
-    reply.field("functions").array(loaded.functions.len());
+    reply.map_header(if with_code { 4 } else { 3 });
+    reply.map_key("library_name").bulk(loaded.library.name().as_bytes());
+    reply.map_key("engine").bulk(b"LUA");
+    reply.map_key("functions").array_header(loaded.functions.len());
     for function in &loaded.functions {
-        reply.map(3);
-        reply.field("name").bulk(function.name.as_bytes());
-        reply.field("description").bulk_or_null(function.description.as_deref().map(str::as_bytes));
-        reply.field("flags").set(function.flags.names().count());
-        function.flags.names().for_each(|name| reply.simple(name));
+        reply.map_header(3);
+        reply.map_key("name").bulk(function.name.as_bytes());
+        reply
+            .map_key("description")
+            .bulk_or_null(function.description.as_deref().map(str::as_bytes));
+        reply.map_key("flags").set_header(function.flags.names().count());
+        function.flags.names().for_each(|name| reply.simple_string(name));
     }
     if with_code {
-        reply.field("library_code").bulk(loaded.library.code());
+        reply.map_key("library_code").bulk(loaded.library.code());
     }
 }
 
@@ -336,7 +343,7 @@ fn restore(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>
     // covers functions.
     let origin = LibraryOrigin::from_sender(cx.session.request_origin());
     let is_whole = cx.session.request_origin().is_trusted();
-    let wanted = if replaces { IfExists::Replace } else { IfExists::Refuse };
+    let wanted = if replaces { ConflictPolicy::Replace } else { ConflictPolicy::Refuse };
     let check_client = cx.data_context().work_budget().disconnect_checker();
     let add = move |server: &Server, catalog: &mut Catalog| {
         let entries = contain_panic("payload of FUNCTION RESTORE", || match is_whole {
@@ -349,12 +356,12 @@ fn restore(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>
             (false, _) => {}
         }
         for entry in entries.map_err(CommandError::from_reason)? {
-            let wanted = if flushes && entry.is_index() { IfExists::Replace } else { wanted };
+            let wanted = if flushes && entry.is_index() { ConflictPolicy::Replace } else { wanted };
             let if_exists = policy(&server.data, &catalog.libraries, &entry, wanted);
             if let CatalogEntry::Library(code) = &entry {
                 let library = Library::new(code).map_err(CommandError::from_reason)?;
                 let name = library.name();
-                if if_exists == IfExists::Refuse && catalog.libraries.has_library(name) {
+                if if_exists == ConflictPolicy::Refuse && catalog.libraries.has_library(name) {
                     return Err(CommandError::from_reason(format!(
                         "Library {name} already exists"
                     )));
@@ -372,26 +379,26 @@ fn restore(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>
 /// `FUNCTION STATS`
 fn stats(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let libraries = &cx.catalog()?.libraries;
-    reply.map(2);
+    reply.map_header(2);
     reply.bulk(b"running_script");
-    match cx.server().scripting.running.oldest() {
+    match cx.server().scripting.running.longest_running() {
         None => reply.null(),
         Some(running) => {
             let words = running.request.args();
-            reply.map(3);
-            reply.field("name").bulk(running.name.as_bytes());
-            reply.field("command").bulk_array(words.iter());
+            reply.map_header(3);
+            reply.map_key("name").bulk(running.name.as_bytes());
+            reply.map_key("command").bulk_array(words.iter());
             reply.bulk(b"duration_ms");
-            let took = clock::monotonic().saturating_sub(running.since);
+            let took = clock::monotonic_now().saturating_sub(running.since);
             reply.integer(took.as_millis() as i64);
         }
     }
-    reply.field("engines").map(1);
-    reply.field("LUA").map(2);
-    reply.field("libraries_count").count(libraries.iter().len());
+    reply.map_key("engines").map_header(1);
+    reply.map_key("LUA").map_header(2);
+    reply.map_key("libraries_count").unsigned_integer(libraries.iter().len());
     reply
-        .field("functions_count")
-        .count(libraries.iter().map(|loaded| loaded.functions.len()).sum());
+        .map_key("functions_count")
+        .unsigned_integer(libraries.iter().map(|loaded| loaded.functions.len()).sum());
     Ok(())
 }
 

@@ -31,7 +31,9 @@ fn run(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
                 .snapshot()
                 .to_cluster_settings(&[(setting.as_bytes(), &args[3])])?;
             let author = ChangeAuthor::new(cx.session, cx.spec);
-            return cx.offload_ok(reply, move |server| settings::set(server, &author, &values));
+            return cx.offload_and_reply_ok(reply, move |server| {
+                settings::set(server, &author, &values)
+            });
         }
         let words =
             OwnedRequest::from_arguments([&args[0], &args[1], setting.as_bytes(), &args[3]]);
@@ -45,15 +47,15 @@ fn run(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
     let shown: Vec<_> = SEARCH_NAMES.iter().filter(|(name, _)| is_asked(name)).collect();
     let is_map = reply.protocol() == Protocol::Three;
     if is_map {
-        reply.map(shown.len())
+        reply.map_header(shown.len())
     } else {
-        reply.array(shown.len())
+        reply.array_header(shown.len())
     }
     for (name, setting) in shown {
         if !is_map {
-            reply.array(2);
+            reply.array_header(2);
         }
-        reply.simple(name);
+        reply.simple_string(name);
         let value = config.display_value(setting);
         reply.bulk(if value == "-1" { b"unlimited" } else { value.as_bytes() });
     }

@@ -3,14 +3,14 @@
 
 use std::sync::Arc;
 
-use aryavarth_acl::spec::{Properties, SpecialCommand};
-use aryavarth_indexer::{Definition, command_error};
+use aryavarth_acl::spec::{CommandProperties, SpecialCommand};
+use aryavarth_indexer::{IndexDefinition, command_error};
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_keyspace::handles::context::CommandMode;
-use aryavarth_query::{SearchError, separator_before};
+use aryavarth_query::{SearchError, field_separator_arguments};
 use aryavarth_resp::{Args, OwnedRequest, Reply, cmd};
 use aryavarth_topology::Database;
-use aryavarth_types::catalog::IfExists;
+use aryavarth_types::catalog::ConflictPolicy;
 
 use super::{IfMissing, UNKNOWN, find};
 use crate::catalog::{Catalog, INDEX_EXISTS, parse_index_entry};
@@ -20,7 +20,7 @@ use crate::run::{ServerContext, ServerHandler};
 use crate::scripting::functions::LibraryOrigin;
 use crate::search::call::prepare_search_call;
 use crate::search::permission::{IndexPermissions, check_access};
-use crate::search::request::{IndexOperation, SearchAuthority, SearchRequest};
+use crate::search::request::{IndexOperation, SearchPermit, SearchRequest};
 
 const SCAN: &str = "O(1); the index then reads all keys in the background";
 
@@ -32,7 +32,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     ),
     changing("ft.alter", alter, -6).flags("denyoom").docs("Adds fields to an index", "8.0.0", SCAN),
     changing("ft.dropindex", drop_index, -2)
-        .special(SpecialCommand::DropIndex)
+        .special_case(SpecialCommand::DropIndex)
         .keyspace_wide()
         .docs("Removes an index; with DD also its keys", "8.0.0", "O(1), or O(N) for N keys"),
     changing("ft.drop", drop_with_keys, -2)
@@ -65,33 +65,33 @@ pub(crate) const COMMANDS: &[Command] = &[
         "O(N) for N indexes",
     ),
     changing("ft._restore", restore, -4)
-        .special(SpecialCommand::RestoreIndex)
+        .special_case(SpecialCommand::RestoreIndex)
         .flags("denyoom no_multi")
         .docs("For `aryavarth import` and backups: adds a definition of FT._DUMP", "8.0.0", SCAN),
-    changing("ft._createifnx", create, -5).property(Properties::IDEMPOTENT).docs(
+    changing("ft._createifnx", create, -5).property(CommandProperties::IDEMPOTENT).docs(
         "As FT.CREATE, for a replica",
         "8.0.0",
         SCAN,
     ),
-    changing("ft._alterifnx", alter, -6).property(Properties::IDEMPOTENT).docs(
+    changing("ft._alterifnx", alter, -6).property(CommandProperties::IDEMPOTENT).docs(
         "As FT.ALTER, for a replica",
         "8.0.0",
         SCAN,
     ),
     changing("ft._dropindexifx", drop_index, -2)
-        .property(Properties::IDEMPOTENT)
+        .property(CommandProperties::IDEMPOTENT)
         .keyspace_wide()
         .docs("As FT.DROPINDEX, for a replica", "8.0.0", "O(1)"),
     changing("ft._dropifx", drop_with_keys, -2)
-        .property(Properties::IDEMPOTENT)
+        .property(CommandProperties::IDEMPOTENT)
         .keyspace_wide()
         .docs("As FT.DROP, for a replica", "8.0.0", "O(1)"),
-    changing("ft._aliasaddifnx", update_alias, 3).property(Properties::IDEMPOTENT).docs(
+    changing("ft._aliasaddifnx", update_alias, 3).property(CommandProperties::IDEMPOTENT).docs(
         "As FT.ALIASADD, for a replica",
         "8.0.0",
         "O(1)",
     ),
-    changing("ft._aliasdelifx", remove_alias, 2).property(Properties::IDEMPOTENT).docs(
+    changing("ft._aliasdelifx", remove_alias, 2).property(CommandProperties::IDEMPOTENT).docs(
         "As FT.ALIASDEL, for a replica",
         "8.0.0",
         "O(1)",
@@ -104,7 +104,7 @@ const fn changing(name: &'static str, run: ServerHandler, arity: i32) -> Command
 
 /// Returns whether the command is an idempotent variant for replicas, which may receive it twice.
 fn is_repeatable(cx: &ServerContext<'_, '_>) -> bool {
-    cx.spec.has(Properties::IDEMPOTENT)
+    cx.spec.has_property(CommandProperties::IDEMPOTENT)
 }
 
 /// Changes the index definitions on a background thread, and replies `OK` once the change is
@@ -115,9 +115,9 @@ fn change(
     change: impl Fn(&mut Catalog) -> CommandResult + Send + 'static,
 ) -> CommandResult {
     let permissions = IndexPermissions::from_context(cx);
-    let change = move |catalog: &mut Catalog| permissions.apply_checked(catalog, &change);
+    let change = move |catalog: &mut Catalog| permissions.apply_if_permitted(catalog, &change);
     if cx.mode == CommandMode::Single {
-        return cx.offload_ok(reply, |server| {
+        return cx.offload_and_reply_ok(reply, |server| {
             server.catalog.apply_change(&server.data, &server.primary, change)
         });
     }
@@ -132,10 +132,11 @@ fn change(
 }
 
 /// Parses the arguments of `FT.CREATE`.
-fn parse(args: Args<'_>) -> Result<Definition, CommandError> {
+fn parse(args: Args<'_>) -> Result<IndexDefinition, CommandError> {
     // Check the size limit before copying the arguments.
-    Definition::check_length(args).map_err(command_error)?;
-    Definition::new(&args[1], OwnedRequest::from_args(args.starting_at(2))).map_err(command_error)
+    IndexDefinition::check_length(args).map_err(command_error)?;
+    IndexDefinition::new(&args[1], OwnedRequest::from_args(args.starting_at(2)))
+        .map_err(command_error)
 }
 
 /// `FT.CREATE index [option …] SCHEMA field …`
@@ -157,7 +158,7 @@ fn create(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>)
             Some(_) if !may_replace => return Err(INDEX_EXISTS),
             _ => {}
         }
-        kept.iter().for_each(|index| index.retry());
+        kept.iter().for_each(|index| index.retry_failed_build());
         catalog.add_index(definition.clone())
     })
 }
@@ -179,15 +180,15 @@ fn alter(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
     if !args.matches_keyword(2, "SCHEMA") || !args.matches_keyword(3, "ADD") {
         return Err(CommandError::text("ALTER must be followed by SCHEMA ADD"));
     }
-    Definition::check_length(args).map_err(command_error)?;
-    let separator = separator_before(&args[4]).iter().map(|word| word.as_bytes());
+    IndexDefinition::check_length(args).map_err(command_error)?;
+    let separator = field_separator_arguments(&args[4]).iter().map(|word| word.as_bytes());
     let fields = OwnedRequest::from_arguments(separator.chain(args.starting_at(4).iter()));
     change(cx, reply, move |catalog| {
         let old = catalog.find_index(&name).ok_or_else(|| UNKNOWN.error(&name))?;
         let words =
             OwnedRequest::from_arguments(old.words.args().iter().chain(fields.args().iter()));
-        match Definition::new(&name, words) {
-            Ok(new) => catalog.add_index(Definition { aliases: old.aliases.clone(), ..new }),
+        match IndexDefinition::new(&name, words) {
+            Ok(new) => catalog.add_index(IndexDefinition { aliases: old.aliases.clone(), ..new }),
             Err(SearchError::DuplicateField(_)) if is_repeatable => Ok(()),
             Err(why) => Err(command_error(why)),
         }
@@ -240,23 +241,23 @@ fn remove_index(
         return change(cx, reply, forget);
     }
     let permissions = IndexPermissions::from_context(cx);
-    permissions.check_change(&definition)?;
+    permissions.check_modify_permission(&definition)?;
     let call = prepare_search_call(cx, &definition)?;
     let words = OwnedRequest::from_arguments([&b"FT.DROPINDEX"[..], b""]);
     let search = SearchRequest { operation: IndexOperation::Keys, call, definition, words };
     if cx.mode == CommandMode::Transaction {
-        let keys = search.tags_or_keys(cx.server(), &search.begin(cx.server())?)?;
-        cx.data_context().limits().check_all(keys.iter().map(|key| (&**key, 0)))?;
+        let keys = search.list_tags_or_keys(cx.server(), &search.begin(cx.server())?)?;
+        cx.data_context().batch_limits().check_writes(keys.iter().map(|key| (&**key, 0)))?;
         change(cx, reply, forget)?;
         keys.iter().for_each(|key| cx.data_context().remove(key));
         return Ok(());
     }
     // Delete the keys before the index, so that the command can be retried after a failure.
-    cx.offload_ok(reply, move |server| {
-        let keys = search.tags_or_keys(server, &search.begin(server)?)?;
+    cx.offload_and_reply_ok(reply, move |server| {
+        let keys = search.list_tags_or_keys(server, &search.begin(server)?)?;
         let running = search.begin(server)?.without_limits();
-        let host = running.host();
-        let applier = replay::applier(server, Database::FIRST, SearchAuthority(&host));
+        let host = running.post_processing_host();
+        let applier = replay::open_command_applier(server, Database::FIRST, SearchPermit(&host));
         let mut applier = applier.map_err(CommandError::from_reason)?;
         for batch in keys.chunks(1000) {
             batch.iter().for_each(|key| applier.add(&cmd("DEL").arg(key), 0));
@@ -264,7 +265,7 @@ fn remove_index(
                 return Err(CommandError::new(refused.error));
             }
         }
-        let forget = |catalog: &mut Catalog| permissions.apply_checked(catalog, &forget);
+        let forget = |catalog: &mut Catalog| permissions.apply_if_permitted(catalog, &forget);
         server.catalog.apply_change(&server.data, &server.primary, forget)
     })
 }
@@ -315,7 +316,7 @@ fn set_alias(
     if find(cx, &args[2], MISSING)?.name != args[2] {
         return Err(MISSING.error(b""));
     }
-    Definition::check_name(&args[1]).map_err(command_error)?;
+    IndexDefinition::check_name(&args[1]).map_err(command_error)?;
     let alias = args[1].to_vec();
     let name = args[2].to_vec();
     change(cx, reply, move |catalog| {
@@ -362,8 +363,8 @@ fn dump(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> C
     cx.offload(reply, move |_, reply| {
         // Require access to every index, because a partial dump would be mistaken for a complete
         // one.
-        catalog.indexes.values().try_for_each(|index| permissions.check_read(index))?;
-        reply.array(catalog.indexes.len());
+        catalog.indexes.values().try_for_each(|index| permissions.check_read_permission(index))?;
+        reply.array_header(catalog.indexes.len());
         for index in catalog.indexes.values() {
             reply.bulk_array(index.to_entry().to_arguments().iter().map(Vec::as_slice));
         }
@@ -373,16 +374,16 @@ fn dump(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> C
 
 /// `FT._RESTORE APPEND|REPLACE index count [alias …] [option …] SCHEMA field …`
 fn restore(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let mut policies = [IfExists::Refuse, IfExists::Replace].into_iter();
+    let mut policies = [ConflictPolicy::Refuse, ConflictPolicy::Replace].into_iter();
     let if_exists =
         policies.find(|it| args.matches_keyword(1, it.keyword())).ok_or(CommandError::Syntax)?;
     let entry = parse_index_entry(args.starting_at(2))?;
     let permissions = IndexPermissions::from_context(cx);
-    cx.offload_ok(reply, move |server| {
+    cx.offload_and_reply_ok(reply, move |server| {
         // Fail if the stored catalog is invalid, because changing it would otherwise overwrite it.
         server.catalog.current_catalog(&server.data)?;
         server.catalog.apply_change(&server.data, &server.primary, |catalog| {
-            permissions.apply_entries_checked(catalog, |it| {
+            permissions.apply_entries_if_permitted(catalog, |it| {
                 it.add(&server.config, &entry, if_exists, LibraryOrigin::Client)
             })
         })
@@ -392,10 +393,10 @@ fn restore(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>
 /// `FT._LIST`
 fn list(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let catalog = cx.catalog()?;
-    reply.set(catalog.indexes.len());
+    reply.set_header(catalog.indexes.len());
     for name in catalog.indexes.keys() {
         match str::from_utf8(name) {
-            Ok(text) if !text.contains(['\r', '\n']) => reply.simple(text),
+            Ok(text) if !text.contains(['\r', '\n']) => reply.simple_string(text),
             _ => reply.bulk(name),
         }
     }

@@ -7,7 +7,7 @@ pub(super) mod queries;
 
 use std::sync::Arc;
 
-use aryavarth_indexer::Definition;
+use aryavarth_indexer::IndexDefinition;
 use aryavarth_keyspace::error::{CommandError, truncate_for_error};
 
 use crate::run::ServerContext;
@@ -45,7 +45,7 @@ fn find(
     cx: &mut ServerContext<'_, '_>,
     name: &[u8],
     if_missing: IfMissing,
-) -> Result<Arc<Definition>, CommandError> {
+) -> Result<Arc<IndexDefinition>, CommandError> {
     let catalog = cx.catalog()?;
     let definition = catalog.find_index(name).ok_or_else(|| if_missing.error(name))?;
     check_access(cx, definition)?;

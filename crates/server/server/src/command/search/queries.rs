@@ -3,16 +3,17 @@
 
 use std::sync::Arc;
 
-use aryavarth_acl::spec::Properties;
+use aryavarth_acl::spec::CommandProperties;
 use aryavarth_base::containment::contain_panic;
-use aryavarth_indexer::{Definition, answer_for_shards, command_error};
+use aryavarth_indexer::{IndexDefinition, command_error, run_as_shard_leader};
 use aryavarth_keyspace::RequestOrigin;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_query::{
-    Defaults, SearchKind, SlotCoverage, write_field_list, write_rows, write_search, write_timed_out,
+    SearchDefaults, SearchKind, SlotCoverage, write_field_list, write_rows, write_search_results,
+    write_timeout_reply,
 };
 use aryavarth_resp::{Args, OwnedRequest, Reply, Value};
-use aryavarth_search_index::{DocumentCounts, Info};
+use aryavarth_search_index::{DocumentCounts, IndexInfo};
 use aryavarth_settings::OnTimeout;
 use aryavarth_types::catalog;
 use aryavarth_types::integer::parse_i64;
@@ -21,7 +22,7 @@ use super::{IfMissing, find};
 use crate::command::Command;
 use crate::run::{ServerContext, ServerHandler};
 use crate::search::request::{
-    IndexOperation, MALFORMED, SearchRequest, defaults, offload_search, query_all_shards,
+    IndexOperation, MALFORMED, SearchRequest, offload_search, query_all_shards, search_defaults,
 };
 use crate::server::Server;
 
@@ -55,7 +56,7 @@ pub(crate) const COMMANDS: &[Command] = &[
     // `FT._PART` runs one node's share of a distributed search. It is not in the `search` category,
     // so that it never competes for a thread with the search that is waiting for its result.
     Command::new("ft._part", part)
-        .property(Properties::SENT_BY_NODES)
+        .property(CommandProperties::SENT_BY_NODES)
         .arity(-5)
         .flags("readonly noscript no_multi")
         .categories("dangerous")
@@ -87,22 +88,22 @@ fn query(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let definition = find(cx, &args[1], IfMissing::NoSuchIndex)?;
-    let owner = cx.session.login().clone();
+    let owner = cx.session.current_login().clone();
     offload_search(cx, operation, (definition, args), reply, |search, server, reply| {
         let words = search.words.args();
-        let (request, running) = search.parse(words, server, defaults(server))?;
-        let found = match search.find(server, (words, &request), &running) {
+        let (request, running) = search.parse(words, server, search_defaults(server))?;
+        let found = match search.find_matches(server, (words, &request), &running) {
             Err(CommandError::SearchTimeout(_))
                 if server.config.snapshot().search_on_timeout == OnTimeout::Return =>
             {
-                write_timed_out(&request, reply);
+                write_timeout_reply(&request, reply);
                 return Ok(());
             }
             outcome => outcome?,
         };
         match (&request.kind, request.cursor()) {
             (SearchKind::Search(listing), _) => {
-                contain_panic("results", || write_search(listing, &found, reply))?
+                contain_panic("results", || write_search_results(listing, &found, reply))?
             }
             (SearchKind::Aggregate(_), None) => {
                 contain_panic("results", || write_rows(found.total, &found.rows, reply))?
@@ -121,9 +122,11 @@ fn cursor(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>)
     let index = find(cx, &args[2], IfMissing::NoSuchIndex)?;
     let id = parse_i64(&args[3]).ok_or(CommandError::text("Bad cursor ID"))? as u64;
     let name = (index.access_scope_hash(), id);
-    let reader = cx.session.login().clone();
+    let reader = cx.session.current_login().clone();
     if args.matches_keyword(1, "DEL") && args.len() == 4 {
-        return cx.offload_ok(reply, move |server| server.search.cursors.remove(name, &reader));
+        return cx.offload_and_reply_ok(reply, move |server| {
+            server.search.cursors.remove(name, &reader)
+        });
     }
     let count = match args.len() {
         4 if args.matches_keyword(1, "READ") => None,
@@ -133,19 +136,21 @@ fn cursor(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>)
         }
         _ => return Err(CommandError::Syntax),
     };
-    cx.offload(reply, move |server, reply| server.search.cursors.read(name, &reader, count, reply))
+    cx.offload(reply, move |server, reply| {
+        server.search.cursors.read_next_page(name, &reader, count, reply)
+    })
 }
 
 /// `FT.INFO index`
 fn info(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let definition = find(cx, &args[1], IfMissing::NotFound)?;
     offload_search(cx, IndexOperation::Info, (definition, args), reply, |search, server, reply| {
-        let Definition { name, schema, .. } = &*search.definition;
+        let IndexDefinition { name, schema, .. } = &*search.definition;
         match describe(search, server, reply) {
             // Still describe an index that is out of memory on any node, because that is when an
             // operator most needs the information.
             Err(CommandError::SearchMemory(reason)) => {
-                Info::for_empty_index(name, schema, &reason, reply.protocol()).write(reply);
+                IndexInfo::for_empty_index(name, schema, &reason, reply.protocol()).write(reply);
                 Ok(())
             }
             outcome => outcome,
@@ -163,12 +168,12 @@ fn describe(search: &SearchRequest, server: &Arc<Server>, reply: &mut Reply<'_>)
         }),
         _ => Err(MALFORMED),
     };
-    let parts = query_all_shards(server, search, words.args(), &running.host())?;
+    let parts = query_all_shards(server, search, words.args(), &running.post_processing_host())?;
     let counts =
         parts.map(|parts| parts.iter().try_fold(DocumentCounts::default(), add)).transpose()?;
-    let info = running.read(&server.search, definition, |index, _| {
-        let counts = counts.map_or_else(|| index.counts(SlotCoverage::Whole), Ok)?;
-        Ok(Info::for_index(&definition.name, index, counts, reply.protocol()))
+    let info = running.with_index(&server.search, definition, |index, _| {
+        let counts = counts.map_or_else(|| index.document_counts(SlotCoverage::Whole), Ok)?;
+        Ok(IndexInfo::for_index(&definition.name, index, counts, reply.protocol()))
     })?;
     info.write(reply);
     Ok(())
@@ -184,8 +189,8 @@ fn tags(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
         reply,
         |search, server, reply| {
             let running = search.begin(server)?;
-            let tags = search.tags_or_keys(server, &running)?;
-            reply.set(tags.len());
+            let tags = search.list_tags_or_keys(server, &running)?;
+            reply.set_header(tags.len());
             tags.iter().for_each(|tag| reply.bulk(tag));
             Ok(())
         },
@@ -206,11 +211,12 @@ fn get(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
             let start =
                 ["FT.SEARCH", "", "*", "LIMIT", "0", &count, "INKEYS", &count].map(str::as_bytes);
             let words = OwnedRequest::from_arguments(start.into_iter().chain(keys.iter()));
-            let defaults = Defaults { max_search_results: usize::MAX, ..defaults(server) };
+            let defaults =
+                SearchDefaults { max_search_results: usize::MAX, ..search_defaults(server) };
             let (request, running) = search.parse(words.args(), server, defaults)?;
-            let mut rows = search.find(server, (words.args(), &request), &running)?.rows;
+            let mut rows = search.find_matches(server, (words.args(), &request), &running)?.rows;
             rows.sort_by(|one, other| one.key.cmp(&other.key));
-            reply.array(keys.len());
+            reply.array_header(keys.len());
             for key in keys.iter() {
                 match rows.binary_search_by(|row| row.key.as_slice().cmp(key)) {
                     Ok(place) => write_field_list(&rows[place], reply),
@@ -231,7 +237,7 @@ fn part(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     let count = count.filter(|count| (2..args.len() - 3).contains(count)).ok_or(MALFORMED)?;
     let entries = catalog::decode(&args[1]).map_err(|_| MALFORMED)?;
     let [catalog::CatalogEntry::Index(entry)] = &entries[..] else { return Err(MALFORMED) };
-    let definition = Arc::new(Definition::from_entry(entry).map_err(command_error)?);
+    let definition = Arc::new(IndexDefinition::from_entry(entry).map_err(command_error)?);
     let operation = IndexOperation::decode(&args[3]).ok_or(MALFORMED)?;
     offload_search(
         cx,
@@ -242,29 +248,31 @@ fn part(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
             let (words, shards) = search.words.args().split_at(count);
             let indexer = &server.search;
             let definition = &search.definition;
-            answer_for_shards(&server.data, shards, |part, queues| {
+            run_as_shard_leader(&server.data, shards, |part, queues| {
                 if matches!(operation, IndexOperation::Search | IndexOperation::Aggregate) {
                     // Local defaults do not apply, because the requesting node passes its own
                     // settings in the arguments.
-                    let (request, running) = search.parse(words, server, Defaults::UNLIMITED)?;
-                    let found =
-                        running.with_shards(queues).read(indexer, definition, |it, host| {
-                            it.search(&request, part, host)
-                        })?;
+                    let (request, running) =
+                        search.parse(words, server, SearchDefaults::UNLIMITED)?;
+                    let found = running.with_shards(queues).with_index(
+                        indexer,
+                        definition,
+                        |it, host| it.search(&request, part, host),
+                    )?;
                     found.encode(reply);
                     return Ok(());
                 }
                 let running = search.begin(server)?.with_shards(queues);
                 if operation == IndexOperation::Info {
-                    let counts =
-                        running.read(indexer, definition, |index, _| index.counts(part))?;
-                    reply.array(2);
+                    let counts = running
+                        .with_index(indexer, definition, |index, _| index.document_counts(part))?;
+                    reply.array_header(2);
                     [counts.indexed, counts.failed]
                         .into_iter()
                         .for_each(|it| reply.integer(it as i64));
                 } else {
                     reply.bulk_array(
-                        search.local_tags_or_keys(server, &running, words, part)?.iter(),
+                        search.list_local_tags_or_keys(server, &running, words, part)?.iter(),
                     );
                 }
                 Ok(())

@@ -8,9 +8,9 @@
 //! On a replicated server, these commands modify the cluster-wide users.
 
 use aryavarth::UnixMillis;
-use aryavarth_acl::spec::{Properties, SpecialCommand, arg};
+use aryavarth_acl::spec::{CommandProperties, SpecialCommand, arg};
 use aryavarth_acl::{
-    BaseUser, LogEntry, SelectorDescription, commands_in_category, dry_run as acl_dry_run,
+    LogEntry, SelectorDescription, UserUpdateBase, commands_in_category, dry_run as acl_dry_run,
     generate_password,
 };
 use aryavarth_commands::help;
@@ -26,13 +26,13 @@ use crate::run::ServerContext;
 use crate::server::Server;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::container("acl", SUBCOMMANDS)
-    .property(Properties::NEEDS_NO_KEY_LOCK)
-    .property(Properties::MANAGES_USERS)
+    .property(CommandProperties::NEEDS_NO_KEY_LOCK)
+    .property(CommandProperties::MANAGES_USERS)
     .docs("Manages users and their permissions", "6.0.0", "See each subcommand")];
 
 const SUBCOMMANDS: &[Command] = &[
     Command::new("acl|whoami", who_am_i)
-        .property(Properties::REPORTS)
+        .property(CommandProperties::ALLOWED_IN_CONSOLE)
         .arity(2)
         .flags("noscript loading stale")
         .docs("Names the user of this connection", "6.0.0", "O(1)"),
@@ -56,9 +56,9 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::string("username")]),
     Command::new("acl|setuser", set_user)
-        .special(SpecialCommand::AclSetUser)
-        .property(Properties::AUDITED)
-        .property(Properties::WAITS_FOR_NODES)
+        .special_case(SpecialCommand::AclSetUser)
+        .property(CommandProperties::AUDITED)
+        .property(CommandProperties::WAITS_FOR_NODES)
         .arity(-3)
         .flags("admin noscript loading stale")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
@@ -69,8 +69,8 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::string("username"), arg::string("rule").optional().multiple()]),
     Command::new("acl|deluser", delete_users)
-        .property(Properties::AUDITED)
-        .property(Properties::WAITS_FOR_NODES)
+        .property(CommandProperties::AUDITED)
+        .property(CommandProperties::WAITS_FOR_NODES)
         .arity(-3)
         .flags("admin noscript loading stale")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
@@ -81,20 +81,20 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::string("username").multiple()]),
     Command::new("acl|cat", categories)
-        .property(Properties::REPORTS)
-        .property(Properties::HAS_NO_SECRETS)
+        .property(CommandProperties::ALLOWED_IN_CONSOLE)
+        .property(CommandProperties::HAS_NO_SECRETS)
         .arity(-2)
         .flags("noscript loading stale")
         .docs("Names all categories, or the commands of one", "6.0.0", "O(N) for N known commands")
         .arguments(&[arg::string("categoryname").optional()]),
     Command::new("acl|genpass", generate)
-        .property(Properties::HAS_NO_SECRETS)
+        .property(CommandProperties::HAS_NO_SECRETS)
         .arity(-2)
         .flags("noscript loading stale")
         .docs("Draws a random password in hexadecimal digits; 256 bits by default", "6.0.0", "O(1)")
         .arguments(&[arg::integer("bits").optional()]),
     Command::new("acl|log", log)
-        .property(Properties::HAS_NO_SECRETS)
+        .property(CommandProperties::HAS_NO_SECRETS)
         .arity(-2)
         .flags("admin noscript loading stale")
         .docs(
@@ -108,15 +108,15 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .optional()]),
     Command::new("acl|save", save)
-        .property(Properties::AUDITED)
-        .property(Properties::WAITS_FOR_NODES)
+        .property(CommandProperties::AUDITED)
+        .property(CommandProperties::WAITS_FOR_NODES)
         .arity(2)
         .flags("admin noscript loading stale")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .docs("Writes the users to aclfile", "6.0.0", "O(N) for N rules of all users"),
     Command::new("acl|load", load)
-        .property(Properties::AUDITED)
-        .property(Properties::WAITS_FOR_NODES)
+        .property(CommandProperties::AUDITED)
+        .property(CommandProperties::WAITS_FOR_NODES)
         .arity(2)
         .flags("admin noscript loading stale")
         .docs(
@@ -142,7 +142,7 @@ const SUBCOMMANDS: &[Command] = &[
     cluster_wide::DELETE_USERS,
     cluster_wide::UNSET_USERS,
     Command::new("acl|help", |cx, _, reply| help::reply_with_help(cx.spec, SUBCOMMANDS, reply))
-        .special(SpecialCommand::Help)
+        .special_case(SpecialCommand::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of ACL", "6.0.0", "O(1)"),
@@ -182,14 +182,14 @@ fn get_user(
         return Ok(());
     };
     let description = user.description();
-    reply.map(3 + pairs_of(&description.root));
-    reply.field("flags").set(description.flags.len());
+    reply.map_header(3 + pairs_of(&description.root));
+    reply.map_key("flags").set_header(description.flags.len());
     description.flags.iter().for_each(|flag| reply.bulk(flag.as_bytes()));
-    reply.field("passwords").bulk_array(&description.passwords);
+    reply.map_key("passwords").bulk_array(&description.passwords);
     write_selector(reply, &description.root);
-    reply.field("selectors").array(description.selectors.len());
+    reply.map_key("selectors").array_header(description.selectors.len());
     for selector in &description.selectors {
-        reply.map(pairs_of(selector));
+        reply.map_header(pairs_of(selector));
         write_selector(reply, selector);
     }
     Ok(())
@@ -201,11 +201,11 @@ fn pairs_of(selector: &SelectorDescription) -> usize {
 
 /// Writes a selector's fields into a reply map that the caller has started.
 fn write_selector(reply: &mut Reply<'_>, selector: &SelectorDescription) {
-    reply.field("commands").bulk(&selector.commands);
-    reply.field("keys").bulk(&selector.keys);
-    reply.field("channels").bulk(&selector.channels);
+    reply.map_key("commands").bulk(&selector.commands);
+    reply.map_key("keys").bulk(&selector.keys);
+    reply.map_key("channels").bulk(&selector.channels);
     if let Some(databases) = &selector.databases {
-        reply.field("databases").bulk(databases);
+        reply.map_key("databases").bulk(databases);
     }
 }
 
@@ -221,13 +221,16 @@ fn set_user(
     let rules: Vec<&[u8]> = args.iter().skip(3).collect();
     let acl = &cx.server().acl;
     let known = acl.get(&args[2]);
-    let changed =
-        acl.draft_user(&args[2], known.clone().map_or(BaseUser::New, BaseUser::Existing), &rules);
+    let changed = acl.preview_user_with_rules(
+        &args[2],
+        known.clone().map_or(UserUpdateBase::New, UserUpdateBase::Existing),
+        &rules,
+    );
     let changed = changed.map_err(CommandError::from_reason)?;
     if known.is_some() {
         peer_port::check_user(&cx.server().shared, &changed)?;
     }
-    if !acl.user_round_trips(&changed) {
+    if !acl.can_round_trip_user(&changed) {
         return Err(AMBIGUOUS);
     }
     acl.set_user(&args[2], &rules).map_err(CommandError::from_reason)?;
@@ -252,7 +255,7 @@ fn delete_users(
         cx.session.close();
     }
     server.disconnect_deleted_users(Some(cx.session.client().id()));
-    reply.count(deleted);
+    reply.unsigned_integer(deleted);
     Ok(())
 }
 
@@ -308,23 +311,23 @@ fn log(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
     let log = server.acl.log();
     let entries = log.entries();
     let now = UnixMillis(aryavarth_base::clock::unix_millis());
-    reply.array(entries.len().min(count));
+    reply.array_header(entries.len().min(count));
     entries.take(count).for_each(|entry| write_entry(reply, entry, now));
     Ok(())
 }
 
 fn write_entry(reply: &mut Reply<'_>, entry: &LogEntry, now: aryavarth::UnixMillis) {
-    reply.map(10);
-    reply.field("count").integer(entry.count as i64);
-    reply.field("reason").bulk(entry.reason.name().as_bytes());
-    reply.field("context").bulk(entry.context.name().as_bytes());
-    reply.field("object").bulk(&entry.object);
-    reply.field("username").bulk(&entry.username);
-    reply.field("age-seconds").double(entry.age_seconds(now));
-    reply.field("client-info").bulk(&entry.client_info);
-    reply.field("entry-id").integer(entry.id as i64);
-    reply.field("timestamp-created").integer(entry.created.0 as i64);
-    reply.field("timestamp-last-updated").integer(entry.updated.0 as i64);
+    reply.map_header(10);
+    reply.map_key("count").integer(entry.count as i64);
+    reply.map_key("reason").bulk(entry.reason.name().as_bytes());
+    reply.map_key("context").bulk(entry.context.name().as_bytes());
+    reply.map_key("object").bulk(&entry.object);
+    reply.map_key("username").bulk(&entry.username);
+    reply.map_key("age-seconds").double(entry.age_seconds(now));
+    reply.map_key("client-info").bulk(&entry.client_info);
+    reply.map_key("entry-id").integer(entry.id as i64);
+    reply.map_key("timestamp-created").integer(entry.created.0 as i64);
+    reply.map_key("timestamp-last-updated").integer(entry.updated.0 as i64);
 }
 
 const NO_FILE: CommandError = CommandError::text(
@@ -343,12 +346,12 @@ const NOT_SAVED: CommandError = CommandError::text(
 pub(crate) fn is_requirepass_stale(server: &Server) -> bool {
     let config = server.config.snapshot();
     let old = config.requirepass.reveal();
-    old.is_some_and(|old| !server.acl.is_default_password(server.saved_users(), old.as_bytes()))
+    old.is_some_and(|old| !server.acl.is_default_password(server.users_to_save(), old.as_bytes()))
 }
 
 /// The error for saving users when `requirepass` would override the saved password at the next
 /// startup.
-pub(crate) const STALE_REQUIREPASS: CommandError = CommandError::text(
+pub(crate) const STALE_REQUIREPASS_ERROR: CommandError = CommandError::text(
     "ERR `requirepass` would be the password of `default` again at the next start: change it where it is set, and \
      here with CONFIG SET",
 );
@@ -357,16 +360,16 @@ pub(crate) const STALE_REQUIREPASS: CommandError = CommandError::text(
 fn save(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let path = cx.server().config.snapshot().aclfile.clone().ok_or(NO_FILE)?;
     if cx.server().replicated.is_none() && is_requirepass_stale(cx.server()) {
-        return Err(STALE_REQUIREPASS);
+        return Err(STALE_REQUIREPASS_ERROR);
     }
     let author = ChangeAuthor::new(cx.session, cx.spec);
-    cx.offload_ok(reply, move |server| {
+    cx.offload_and_reply_ok(reply, move |server| {
         if server.replicated.is_some() {
             // The cluster-wide save only logs failures, so this node also saves its file directly
             // in order to report any error to the client.
             shared_users::save(server, &author)?;
         }
-        server.acl.save(&path, server.saved_users()).map_err(|error| {
+        server.acl.save(&path, server.users_to_save()).map_err(|error| {
             tracing::warn!(%error, "cannot save users");
             NOT_SAVED
         })
@@ -378,9 +381,12 @@ fn load(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> C
     let path = cx.server().config.snapshot().aclfile.clone().ok_or(NO_FILE)?;
     if cx.server().replicated.is_some() {
         let author = ChangeAuthor::new(cx.session, cx.spec);
-        return cx.offload_ok(reply, move |server| shared_users::load(server, &author, &path));
+        return cx
+            .offload_and_reply_ok(reply, move |server| shared_users::load(server, &author, &path));
     }
-    cx.offload_ok(reply, |server| server.reload_users().map_err(CommandError::from_reason))
+    cx.offload_and_reply_ok(reply, |server| {
+        server.reload_users().map_err(CommandError::from_reason)
+    })
 }
 
 /// `ACL DRYRUN username command [arg …]`

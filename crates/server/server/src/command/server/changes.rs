@@ -3,12 +3,12 @@
 use aryavarth_acl::spec::arg;
 use aryavarth_base::clock;
 use aryavarth_keyspace::changes::{
-    ChangePage, ChangeQuery, ChangeQueryStart, Position, command_keys,
+    ChangePage, ChangeQuery, ChangeQueryStart, ChangeStreamPosition, command_keys,
 };
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_keyspace::handles::context::DeferredWork;
 use aryavarth_keyspace::handles::waiting::BlockTimeout;
-use aryavarth_node::{ClusterHandle, ServingAuthority};
+use aryavarth_node::{ClusterHandle, ServingStatus};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_topology::ShardId;
 use aryavarth_types::integer;
@@ -46,7 +46,7 @@ const OFF: CommandError = CommandError::text(
 fn changes(cx: &mut ServerContext<'_, '_>, args: Args<'_>, _: &mut Reply<'_>) -> CommandResult {
     let start = start(&args[1])?;
     let mut query = ChangeQuery { shard: ShardId(1), start, prefix: Vec::new(), count: COUNT };
-    let mut until = Some(clock::monotonic());
+    let mut until = Some(clock::monotonic_now());
     let mut shard = None;
     for at in (2..args.len()).step_by(2) {
         let value = args.get(at + 1).ok_or(CommandError::Syntax)?;
@@ -54,8 +54,9 @@ fn changes(cx: &mut ServerContext<'_, '_>, args: Args<'_>, _: &mut Reply<'_>) ->
             b"PREFIX" => query.prefix = value.to_vec(),
             b"COUNT" => query.count = positive(value)?,
             b"BLOCK" => {
-                until =
-                    BlockTimeout::parse_millis(value)?.duration().map(|it| clock::monotonic() + it)
+                until = BlockTimeout::parse_millis(value)?
+                    .duration()
+                    .map(|it| clock::monotonic_now() + it)
             }
             b"SHARD" => shard = Some(ShardId(positive(value)?)),
             _ => return Err(CommandError::Syntax),
@@ -77,15 +78,15 @@ fn changes(cx: &mut ServerContext<'_, '_>, args: Args<'_>, _: &mut Reply<'_>) ->
     }
     let recipient = ReplyRecipient::new(cx.session.client().worker_index(), cx.session);
     let consumer = ChangeConsumer { recipient, query, until, reply: write_page };
-    server.consumers.add(server.data.shutdown(), stream, consumer)?;
+    server.consumers.add(server.data.shutdown_signal(), stream, consumer)?;
     cx.after = Some(DeferredWork::Task);
     Ok(())
 }
 
 fn start(word: &[u8]) -> Result<ChangeQueryStart, CommandError> {
-    match Position::parse(word) {
+    match ChangeStreamPosition::parse(word) {
         _ if word == b"$" => Ok(ChangeQueryStart::Newest),
-        Some(Position::ZERO) => Ok(ChangeQueryStart::Oldest),
+        Some(ChangeStreamPosition::ZERO) => Ok(ChangeQueryStart::Oldest),
         Some(position) => Ok(ChangeQueryStart::After(position)),
         None => Err(CommandError::text(
             "ERR invalid position: use one of a reply, 0 for the oldest change, or $ for new ones",
@@ -103,16 +104,16 @@ const NO_SHARD: CommandError = CommandError::text("ERR no such shard");
 
 /// Checks that `shard` exists, and returns a `MOVED` error if another node leads it.
 fn led(cluster: &ClusterHandle, shard: ShardId) -> Result<ShardId, CommandError> {
-    let map = cluster.shards.slots().map().filter(|map| shard.0 <= map.max_shards().get());
+    let map = cluster.shards.slots().shard_map().filter(|map| shard.0 <= map.max_shards().get());
     // An unknown shard is a retryable error, because other nodes may have learned of a split before
     // this one.
     let unknown = CommandError::retry("TRYAGAIN This node knows of no such shard yet");
-    let slots = map.ok_or(NO_SHARD)?.slots_of(shard).ok_or(unknown)?;
+    let slots = map.ok_or(NO_SHARD)?.shard_slots(shard).ok_or(unknown)?;
     let view = cluster.views.latest_view();
-    let leader = match cluster.shards.get(shard).authority() {
-        ServingAuthority::Elsewhere(node) => Some(node),
-        ServingAuthority::Absent => view.leaders.get(&shard).copied(),
-        ServingAuthority::Leads(_) | ServingAuthority::Unsure => None,
+    let leader = match cluster.shards.get(shard).serving_status() {
+        ServingStatus::Elsewhere(node) => Some(node),
+        ServingStatus::Absent => view.leaders.get(&shard).copied(),
+        ServingStatus::Leads(_) | ServingStatus::Unsure => None,
     };
     let other = leader.filter(|node| Some(*node) != view.myself);
     let Some(address) = other.and_then(|node| view.client_address(node)) else { return Ok(shard) };
@@ -121,21 +122,21 @@ fn led(cluster: &ClusterHandle, shard: ShardId) -> Result<ShardId, CommandError>
 }
 
 fn write_page(page: &ChangePage, reply: &mut Reply<'_>) {
-    let position = |reply: &mut Reply<'_>, name: &[u8], position: Position| {
+    let position = |reply: &mut Reply<'_>, name: &[u8], position: ChangeStreamPosition| {
         reply.bulk(name);
         reply.bulk(position.to_string().as_bytes());
     };
-    reply.map(3);
+    reply.map_header(3);
     position(reply, b"position", page.position);
-    reply.field("more").boolean(page.has_more);
-    reply.field("changes").array(page.changes.len());
+    reply.map_key("more").boolean(page.has_more);
+    reply.map_key("changes").array_header(page.changes.len());
     for change in &page.changes {
         let command = change.command.args();
-        reply.map(5);
+        reply.map_header(5);
         position(reply, b"position", change.position);
         position(reply, b"batch", change.batch);
-        reply.field("db").integer(change.database.0.into());
-        reply.field("key").bulk_or_null(command_keys(command).next());
-        reply.field("command").bulk_array(command.iter());
+        reply.map_key("db").integer(change.database.0.into());
+        reply.map_key("key").bulk_or_null(command_keys(command).next());
+        reply.map_key("command").bulk_array(command.iter());
     }
 }

@@ -2,10 +2,10 @@
 //! `CONFIG CLUSTER-UNSET`, `ACL CLUSTER-SETUSER`, `ACL CLUSTER-DELUSER` and
 //! `ACL CLUSTER-UNSETUSER`. They reply once all reachable nodes have applied the change.
 
-use aryavarth_acl::spec::{CommandId, Properties, SpecialCommand, arg};
+use aryavarth_acl::spec::{CommandId, CommandProperties, SpecialCommand, arg};
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_resp::{Args, Reply};
-use aryavarth_settings::{SetError, cluster_wide_name};
+use aryavarth_settings::{SetError, cluster_setting_name};
 
 use crate::cluster_wide::edit::ChangeAuthor;
 use crate::cluster_wide::{settings, users};
@@ -14,13 +14,13 @@ use crate::run::ServerContext;
 
 const FLAGS: &str = "admin noscript stale no_multi";
 
-const CONFIG_SET: CommandId = registry::id_of("config|set");
-const ACL_SETUSER: CommandId = registry::id_of("acl|setuser");
-const ACL_DELUSER: CommandId = registry::id_of("acl|deluser");
+const CONFIG_SET: CommandId = registry::command_id("config|set");
+const ACL_SETUSER: CommandId = registry::command_id("acl|setuser");
+const ACL_DELUSER: CommandId = registry::command_id("acl|deluser");
 
 pub(super) const SET: Command = Command::new("config|cluster-set", set)
-    .special(SpecialCommand::ConfigSet)
-    .property(Properties::AUDITED)
+    .special_case(SpecialCommand::ConfigSet)
+    .property(CommandProperties::AUDITED)
     .arity(-4)
     .flags(FLAGS)
     .docs("Changes settings on all nodes", "7.2.0", "O(N) for N cluster-wide settings and users")
@@ -37,11 +37,11 @@ fn set(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
     let pairs: Vec<(&[u8], &[u8])> = args.starting_at(2).pairs().collect();
     let values = cx.server().config.snapshot().to_cluster_settings(&pairs)?;
     let author = ChangeAuthor::new(cx.session, cx.spec);
-    cx.offload_ok(reply, move |server| settings::set(server, &author, &values))
+    cx.offload_and_reply_ok(reply, move |server| settings::set(server, &author, &values))
 }
 
 pub(super) const UNSET: Command = Command::new("config|cluster-unset", unset)
-    .property(Properties::AUDITED)
+    .property(CommandProperties::AUDITED)
     .arity(-3)
     .flags(FLAGS)
     .docs(
@@ -54,18 +54,19 @@ pub(super) const UNSET: Command = Command::new("config|cluster-unset", unset)
 /// `CONFIG CLUSTER-UNSET parameter [parameter …]`
 fn unset(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     require(cx, CONFIG_SET)?;
-    let names: Result<Vec<&str>, SetError> = args.iter().skip(2).map(cluster_wide_name).collect();
+    let names: Result<Vec<&str>, SetError> =
+        args.iter().skip(2).map(cluster_setting_name).collect();
     let names = names?;
     let author = ChangeAuthor::new(cx.session, cx.spec);
     cx.offload(reply, move |server, reply| {
-        reply.count(settings::unset(server, &author, &names)?);
+        reply.unsigned_integer(settings::unset(server, &author, &names)?);
         Ok(())
     })
 }
 
 pub(super) const SET_USER: Command = Command::new("acl|cluster-setuser", set_user)
-    .special(SpecialCommand::AclSetUser)
-    .property(Properties::AUDITED)
+    .special_case(SpecialCommand::AclSetUser)
+    .property(CommandProperties::AUDITED)
     .arity(-3)
     .flags(FLAGS)
     .docs(
@@ -85,11 +86,11 @@ pub(super) fn set_user(
     let name = users::to_utf8_string(&args[2])?;
     let rules: Vec<Vec<u8>> = args.iter().skip(3).map(<[u8]>::to_vec).collect();
     let author = ChangeAuthor::new(cx.session, cx.spec);
-    cx.offload_ok(reply, move |server| users::set(server, &author, &name, &rules))
+    cx.offload_and_reply_ok(reply, move |server| users::set(server, &author, &name, &rules))
 }
 
 pub(super) const DELETE_USERS: Command = Command::new("acl|cluster-deluser", delete_users)
-    .property(Properties::AUDITED)
+    .property(CommandProperties::AUDITED)
     .arity(-3)
     .flags(FLAGS)
     .docs("Removes users on all nodes", "7.2.0", "O(N) for N cluster-wide settings and users")
@@ -105,13 +106,13 @@ pub(super) fn delete_users(
     let names = user_names(args)?;
     let author = ChangeAuthor::new(cx.session, cx.spec);
     cx.offload(reply, move |server, reply| {
-        reply.count(users::delete(server, &author, &names)?);
+        reply.unsigned_integer(users::delete(server, &author, &names)?);
         Ok(())
     })
 }
 
 pub(super) const UNSET_USERS: Command = Command::new("acl|cluster-unsetuser", unset_users)
-    .property(Properties::AUDITED)
+    .property(CommandProperties::AUDITED)
     .arity(-3)
     .flags(FLAGS)
     .docs(
@@ -131,7 +132,7 @@ fn unset_users(
     let names = user_names(args)?;
     let author = ChangeAuthor::new(cx.session, cx.spec);
     cx.offload(reply, move |server, reply| {
-        reply.count(users::unset(server, &author, &names)?);
+        reply.unsigned_integer(users::unset(server, &author, &names)?);
         Ok(())
     })
 }
@@ -146,7 +147,7 @@ fn require(cx: &ServerContext<'_, '_>, local: CommandId) -> CommandResult {
     let command = registry::get(local);
     let name = command.full_name;
     let words: Vec<&str> = name.split('|').collect();
-    if cx.session.user().permits(command, &words[..], cx.session.database()).is_ok() {
+    if cx.session.user().check_permissions(command, &words[..], cx.session.database()).is_ok() {
         return Ok(());
     }
     Err(CommandError::new(format!("NOPERM This command also needs the permission '{name}'")))

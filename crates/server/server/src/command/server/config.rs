@@ -9,12 +9,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use aryavarth_acl::spec::{Properties, SpecialCommand, arg};
+use aryavarth_acl::spec::{CommandProperties, SpecialCommand, arg};
 use aryavarth_commands::help;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_keyspace::handles::context::CommandMode;
 use aryavarth_resp::{Args, Reply};
-use aryavarth_settings::{Config, SetError, Switch, UserRewrite};
+use aryavarth_settings::{Config, SetError, Switch, UserRewritePolicy};
 use aryavarth_types::glob;
 
 use super::{acl, cluster_wide};
@@ -27,7 +27,7 @@ use crate::run::ServerContext;
 use crate::server::Server;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::container("config", SUBCOMMANDS)
-    .property(Properties::NEEDS_NO_KEY_LOCK)
+    .property(CommandProperties::NEEDS_NO_KEY_LOCK)
     .docs("Reads and changes settings", "2.0.0", "See each subcommand")];
 
 const SUBCOMMANDS: &[Command] = &[
@@ -38,9 +38,9 @@ const SUBCOMMANDS: &[Command] = &[
         .docs("Reads the settings whose names fit patterns", "2.0.0", "O(N) for N patterns")
         .arguments(&[arg::block("parameter", &[arg::string("parameter")]).multiple()]),
     Command::new("config|set", set)
-        .special(SpecialCommand::ConfigSet)
-        .property(Properties::AUDITED)
-        .property(Properties::WAITS_FOR_NODES)
+        .special_case(SpecialCommand::ConfigSet)
+        .property(CommandProperties::AUDITED)
+        .property(CommandProperties::WAITS_FOR_NODES)
         .arity(-4)
         .flags("admin noscript loading stale")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
@@ -55,7 +55,7 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .multiple()]),
     Command::new("config|rewrite", rewrite)
-        .property(Properties::AUDITED)
+        .property(CommandProperties::AUDITED)
         .arity(2)
         .flags("admin noscript loading stale")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
@@ -72,7 +72,7 @@ const SUBCOMMANDS: &[Command] = &[
     cluster_wide::SET,
     cluster_wide::UNSET,
     Command::new("config|help", |cx, _, reply| help::reply_with_help(cx.spec, SUBCOMMANDS, reply))
-        .special(SpecialCommand::Help)
+        .special_case(SpecialCommand::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of CONFIG", "5.0.0", "O(1)"),
@@ -89,7 +89,7 @@ fn get(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
         let named = cx.server().config.get(&[asked], |_, name| pattern.matches(name));
         found.extend(named.into_iter().filter(|(name, _)| seen.insert(name.to_ascii_lowercase())));
     }
-    reply.map(found.len());
+    reply.map_header(found.len());
     for (name, value) in found {
         reply.bulk(name.as_bytes());
         let is_outdated =
@@ -120,26 +120,33 @@ pub(crate) fn set(
     let server = cx.server();
     let config = server.config.snapshot();
     let client = cx.session.client().origin();
-    pairs.iter().try_for_each(|pair| names::check_change(&config, client, *pair))?;
-    stop_writes::check_change(server, &pairs)?;
+    pairs.iter().try_for_each(|pair| names::validate_config_set(&config, client, *pair))?;
+    stop_writes::validate_config_set(server, &pairs)?;
     if server.replicated.is_some() {
-        let values = config.assignments(&pairs)?;
+        let values = config.preview_assignments(&pairs)?;
         if !values.shared.is_empty() || values.password.is_some() {
             let author = ChangeAuthor::new(cx.session, cx.spec);
-            return cx.offload_ok(reply, move |server| settings::assign(server, &author, &values));
+            return cx.offload_and_reply_ok(reply, move |server| {
+                settings::apply_config_set(server, &author, &values)
+            });
         }
     }
-    if server.transience.is_active() && !config.preview_set(&pairs)?.disables_persistence() {
+    if server.transience.is_transient()
+        && !config.preview_config_set(&pairs)?.disables_persistence()
+    {
         let pairs = pairs.iter().map(|(name, value)| (name.to_vec(), value.to_vec())).collect();
         return set_persistence(cx, pairs, reply);
     }
     server.config.set(&pairs, |changes| server.reconfigure(changes))?;
     rewrite_if_expected(server, &config, &pairs);
     let is_renamed = server.config.snapshot().dbfilename.as_str() != config.dbfilename.as_str();
-    if is_renamed && server.checkpoints.writes_files() && cx.mode != CommandMode::Transaction {
+    if is_renamed
+        && server.checkpoints.is_file_saving_enabled()
+        && cx.mode != CommandMode::Transaction
+    {
         // Record the new `dbfilename` now, so that the next startup finds the store under that
         // name.
-        return cx.offload_ok(reply, |server| {
+        return cx.offload_and_reply_ok(reply, |server| {
             schedule::refresh_known_files(server);
             Ok(())
         });
@@ -160,10 +167,10 @@ fn set_persistence(
         // all other writers.
         return Err(CommandError::text("ERR persistence cannot be turned on inside a transaction"));
     }
-    cx.offload_ok(reply, move |server| {
+    cx.offload_and_reply_ok(reply, move |server| {
         let pairs: Vec<_> = pairs.iter().map(|(name, value)| (&name[..], &value[..])).collect();
         let before = server.config.snapshot();
-        let next = before.preview_set(&pairs)?;
+        let next = before.preview_config_set(&pairs)?;
         transient::make_durable(server, &next).map_err(|error| SetError::Failed {
             name: if next.save.is_empty() { "appendonly" } else { "save" }.to_owned(),
             why: format!("cannot keep the data in {}: {error}", next.dir.display()),
@@ -178,7 +185,7 @@ fn set_persistence(
 /// files. The two such changes are enabling `appendonly`, and setting `auto-aof-rewrite-percentage`
 /// to 0, which operators do before backing up the files.
 fn rewrite_if_expected(server: &Arc<Server>, before: &Config, pairs: &[(&[u8], &[u8])]) {
-    let is_on = |config: &Config| config.explicit_appendonly() == Some(Switch::Yes);
+    let is_on = |config: &Config| config.configured_appendonly() == Some(Switch::Yes);
     let begins_backup = |(name, value): &(&[u8], &[u8])| {
         name.eq_ignore_ascii_case(b"auto-aof-rewrite-percentage") && *value == b"0"
     };
@@ -193,7 +200,7 @@ fn rewrite_if_expected(server: &Arc<Server>, before: &Config, pairs: &[(&[u8], &
 
 /// `CONFIG REWRITE`
 fn rewrite(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    cx.offload_ok(reply, |server| {
+    cx.offload_and_reply_ok(reply, |server| {
         let _writing = server.acl.lock_for_saving();
         let rewritten = server.config.rewrite(&users(server)?);
         rewritten.map_err(|error| CommandError::new(error.to_string()))
@@ -206,24 +213,24 @@ const NO_TEXT: CommandError = CommandError::text(
 
 /// Returns the users that `CONFIG REWRITE` should write, or `Keep` if they are stored in an ACL
 /// file or need no `user` lines.
-fn users(server: &Server) -> Result<UserRewrite, CommandError> {
+fn users(server: &Server) -> Result<UserRewritePolicy, CommandError> {
     let config = server.config.snapshot();
     let plain = config.user.is_empty() && server.acl.generation() == server.instance.users_at_start;
     if config.aclfile.is_some() || plain {
-        return Ok(UserRewrite::Keep);
+        return Ok(UserRewritePolicy::Keep);
     }
     if acl::is_requirepass_stale(server) {
         if server.config.password_overrides_file() && !is_password_outdated(server) {
-            return Err(acl::STALE_REQUIREPASS);
+            return Err(acl::STALE_REQUIREPASS_ERROR);
         }
         // Clear the stale `requirepass`, since the `user` lines contain the current passwords.
         server.config.set(&[(b"requirepass", b"")], |_| Ok(()))?;
     }
-    let lines = server.acl.saved_lines(server.saved_users()).into_iter().map(|line| {
+    let lines = server.acl.acl_lines_to_save(server.users_to_save()).into_iter().map(|line| {
         let line = String::from_utf8(line).map_err(|_| NO_TEXT)?;
         Ok(line.strip_prefix("user ").map(str::to_owned).unwrap_or(line))
     });
-    Ok(UserRewrite::Replace(lines.collect::<Result<_, CommandError>>()?))
+    Ok(UserRewritePolicy::Replace(lines.collect::<Result<_, CommandError>>()?))
 }
 
 /// `CONFIG RESETSTAT`

@@ -1,6 +1,6 @@
 //! `SWAPDB`, which exchanges the contents of two databases.
 
-use aryavarth_acl::spec::{RunsOn, SpecialCommand, arg};
+use aryavarth_acl::spec::{ExecutingNode, SpecialCommand, arg};
 use aryavarth_commands::database::OUT_OF_RANGE;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_resp::{Args, Reply};
@@ -11,8 +11,8 @@ use crate::databases::swap::swap_databases;
 use crate::run::ServerContext;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("swapdb", swap)
-    .special(SpecialCommand::SwapDb)
-    .runs_on(RunsOn::LeaderOfKeys)
+    .special_case(SpecialCommand::SwapDb)
+    .runs_on(ExecutingNode::LeaderOfKeys)
     .arity(3)
     .flags("write fast noscript no_multi")
     .docs(
@@ -38,7 +38,7 @@ fn swap(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     let other = number(2, "ERR invalid second DB index")?;
     let one = server.data.databases().find(one).ok_or(OUT_OF_RANGE)?;
     let other = server.data.databases().find(other).ok_or(OUT_OF_RANGE)?;
-    cx.offload_ok(reply, move |server| {
+    cx.offload_and_reply_ok(reply, move |server| {
         if one != other {
             swap_databases(server, [one, other])?;
         }

@@ -5,7 +5,7 @@ mod populate;
 
 use std::time::Duration;
 
-use aryavarth::ExpiryRemoval;
+use aryavarth::ExpiredKeyRemovalMode;
 use aryavarth_acl::spec::{CommandSpec, SpecialCommand};
 use aryavarth_commands::help;
 use aryavarth_keyspace::error::{CommandError, CommandResult, IN_TRANSACTION, truncate_for_error};
@@ -20,7 +20,7 @@ use crate::run::ServerContext;
 const MAX_LOGGED: usize = 1024;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("debug", debug)
-    .special(SpecialCommand::Debug)
+    .special_case(SpecialCommand::Debug)
     .arity(-2)
     .flags("admin noscript loading stale")
     .docs(
@@ -45,7 +45,7 @@ const DISABLED: CommandError = CommandError::text(
 /// `DEBUG subcommand [arg …]`
 fn debug(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let config = cx.server().config.snapshot();
-    if !cx.session.client().origin().is_enabled_by(config.enable_debug_command) {
+    if !cx.session.client().origin().is_allowed_by(config.enable_debug_command) {
         return Err(DISABLED);
     }
     let subcommand = args[1].to_ascii_lowercase();
@@ -66,7 +66,7 @@ fn debug(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
         (b"reload" | b"loadaof", 2) if cx.mode == CommandMode::Transaction => Err(IN_TRANSACTION),
         (b"reload" | b"loadaof", 2) => lifecycle::save(cx, args, reply),
         (b"help", 2) => {
-            help::write(reply, "DEBUG", HELP);
+            help::write_help(reply, "DEBUG", HELP);
             Ok(())
         }
         (subcommand, _) => Err(refusal(subcommand, &args[1])),
@@ -101,10 +101,10 @@ fn sleep(cx: &mut ServerContext<'_, '_>, seconds: &[u8], reply: &mut Reply<'_>) 
 /// `DEBUG OBJECT key`: describes a value in Redis's format. The memory address and LRU fields are
 /// constants.
 fn show_object(cx: &mut ServerContext<'_, '_>, key: &[u8], reply: &mut Reply<'_>) -> CommandResult {
-    cx.data_context().switch_to_queue_of(key);
+    cx.data_context().switch_to_key_queue(key);
     let encoding = cx.data_context().key(key).encoding()?.ok_or(CommandError::NoSuchKey)?;
     let length = cx.data_context().key(key).serialized_length()?.ok_or(CommandError::NoSuchKey)?;
-    reply.simple(&format!(
+    reply.simple_string(&format!(
         "Value at:0x0 refcount:1 encoding:{encoding} serializedlength:{length} lru:0 \
          lru_seconds_idle:0"
     ));
@@ -119,8 +119,8 @@ fn set_removal(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let removal = match word {
-        b"0" => ExpiryRemoval::Paused,
-        b"1" => ExpiryRemoval::Running,
+        b"0" => ExpiredKeyRemovalMode::Paused,
+        b"1" => ExpiredKeyRemovalMode::Running,
         _ => return Err(CommandError::NotAnInteger),
     };
     cx.server().data.set_expired_key_removal(removal);
@@ -140,15 +140,15 @@ fn show_type(name: &[u8], reply: &mut Reply<'_>) -> CommandResult {
         b"double" => reply.double(f64::from(3141) / 1000.0),
         b"null" => reply.null(),
         b"array" => {
-            reply.array(3);
+            reply.array_header(3);
             (0..3).for_each(|number| reply.integer(number));
         }
         b"set" => {
-            reply.set(3);
+            reply.set_header(3);
             (0..3).for_each(|number| reply.integer(number));
         }
         b"map" => {
-            reply.map(3);
+            reply.map_header(3);
             for number in 0..3 {
                 reply.integer(number);
                 reply.boolean(number == 1);
@@ -158,7 +158,7 @@ fn show_type(name: &[u8], reply: &mut Reply<'_>) -> CommandResult {
             if is_newer {
                 reply.buffer().extend_from_slice(b"|1\r\n");
                 reply.bulk(b"key-popularity");
-                reply.array(2);
+                reply.array_header(2);
                 reply.bulk(b"key:123");
                 reply.integer(90);
             }
@@ -168,7 +168,7 @@ fn show_type(name: &[u8], reply: &mut Reply<'_>) -> CommandResult {
             return Err(CommandError::text("ERR RESP2 is not supported by this command"));
         }
         b"push" => {
-            reply.push(2);
+            reply.push_header(2);
             reply.bulk(b"server-cpu-usage");
             reply.integer(42);
             reply.bulk(b"Some real reply following the push reply");

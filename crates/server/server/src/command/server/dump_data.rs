@@ -11,7 +11,7 @@
 //! If the dump fails with `SNAPSHOTENDED`, the client starts over with the `COPY` option. Closing
 //! the connection cancels the dump.
 
-use aryavarth_acl::spec::{RunsOn, arg};
+use aryavarth_acl::spec::{ExecutingNode, arg};
 use aryavarth_connections::session::dump::ShardDumpPart;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_node::ShardBackupError;
@@ -21,11 +21,11 @@ use aryavarth_topology::Slot;
 use crate::backup::format_restore_settings;
 use crate::backup::shard_dump::{self, ShardDumpError};
 use crate::command::Command;
-use crate::rdb_files::DumpBasis;
+use crate::rdb_files::DumpSource;
 use crate::run::ServerContext;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("dumpdata", dump_data)
-    .runs_on(RunsOn::Leader)
+    .runs_on(ExecutingNode::Leader)
     .arity(-2)
     .reads_all_values()
     .flags("admin noscript no_multi")
@@ -64,15 +64,15 @@ fn dump_data(
 ) -> CommandResult {
     match args.len() {
         3 if args.matches_keyword(1, "BEGIN") => {
-            begin(cx, Some(slot(&args[2])?), DumpBasis::Snapshot, reply)
+            begin(cx, Some(slot(&args[2])?), DumpSource::Snapshot, reply)
         }
         4 if args.matches_keyword(1, "BEGIN") && args.matches_keyword(3, "COPY") => {
-            begin(cx, Some(slot(&args[2])?), DumpBasis::Copy, reply)
+            begin(cx, Some(slot(&args[2])?), DumpSource::Copy, reply)
         }
         2 if args.matches_keyword(1, "NEXT") => next(cx, reply),
-        2 if args.matches_keyword(1, "HOLD") => begin(cx, None, DumpBasis::Snapshot, reply),
+        2 if args.matches_keyword(1, "HOLD") => begin(cx, None, DumpSource::Snapshot, reply),
         3 if args.matches_keyword(1, "HOLD") && args.matches_keyword(2, "COPY") => {
-            begin(cx, None, DumpBasis::Copy, reply)
+            begin(cx, None, DumpSource::Copy, reply)
         }
         // Run `RELEASE` inline rather than as a job, because every job thread might be waiting for
         // the paused write queues.
@@ -95,7 +95,7 @@ fn slot(word: &[u8]) -> Result<Slot, CommandError> {
 fn begin(
     cx: &mut ServerContext<'_, '_>,
     slot: Option<Slot>,
-    basis: DumpBasis,
+    basis: DumpSource,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let shared = cx.session.begin_dump();
@@ -112,11 +112,11 @@ fn begin(
             shard_dump::pause_writes_and_dump(server, shards.clone(), basis).map_err(stopped)?;
         match slot {
             Some(_) => dump.resume_writes(),
-            None => reply.array(shards.len()),
+            None => reply.array_header(shards.len()),
         }
         let settings = format_restore_settings(&server.config);
         for led in shards {
-            reply.array(5);
+            reply.array_header(5);
             for number in [led.shard.0, *led.slots.start(), *led.slots.end()] {
                 reply.integer(number.into());
             }
@@ -134,7 +134,7 @@ fn next(cx: &mut ServerContext<'_, '_>, reply: &mut Reply<'_>) -> CommandResult 
         let mut dump = shared.lock().take().ok_or(NONE)?;
         match dump.next_part(shard_dump::HEARTBEAT).map_err(stopped)? {
             ShardDumpPart::Commands(commands) => {
-                reply.array(2 * commands.len());
+                reply.array_header(2 * commands.len());
                 for (database, command) in commands {
                     reply.integer(database.0.into());
                     reply.bulk(&command);

@@ -3,7 +3,7 @@
 
 use aryavarth_acl::spec::SpecialCommand;
 use aryavarth_acl::spec::arg::{self, Argument};
-use aryavarth_commands::keywords::is_flush_mode;
+use aryavarth_commands::keywords::is_valid_flush_mode;
 use aryavarth_keyspace::RequestOrigin;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_keyspace::handles::all_keys;
@@ -16,7 +16,7 @@ use crate::run::ServerContext;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("flushdb", flush_database)
-        .special(SpecialCommand::FlushDb)
+        .special_case(SpecialCommand::FlushDb)
         .only_removes()
         .arity(-1)
         .flags("write")
@@ -29,7 +29,7 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[MODE]),
     Command::new("flushall", flush_all)
-        .special(SpecialCommand::FlushAll)
+        .special_case(SpecialCommand::FlushAll)
         .only_removes()
         .arity(-1)
         .flags("write")
@@ -74,12 +74,12 @@ fn flush(
     if cx.session.request_origin() == RequestOrigin::Node && args.matches_keyword(1, "SHARDS") {
         return flush_shards(cx, args.starting_at(2), databases, reply);
     }
-    if !is_flush_mode(args.starting_at(1)) {
+    if !is_valid_flush_mode(args.starting_at(1)) {
         return Err(CommandError::Syntax);
     }
     let is_all = cx.spec.special == SpecialCommand::FlushAll || databases.len() > 1;
     if cx.mode == CommandMode::Transaction {
-        all_keys::remove_in_transaction(&mut cx.data_context(), &databases)?;
+        all_keys::remove_all_in_transaction(&mut cx.data_context(), &databases)?;
         if is_all {
             // Only schedule the save, because it cannot start until the transaction or script has
             // finished.
@@ -92,8 +92,8 @@ fn flush(
     // definitions with separate commands.
     let drops_indexes =
         databases.contains(&Database::FIRST) && !cx.session.request_origin().is_trusted();
-    cx.offload_ok(reply, move |server| {
-        crate::databases::flush::remove(server, &databases)?;
+    cx.offload_and_reply_ok(reply, move |server| {
+        crate::databases::flush::flush_databases(server, &databases)?;
         if drops_indexes
             && server.catalog.current_catalog(&server.data).is_ok_and(|it| !it.indexes.is_empty())
         {
@@ -118,13 +118,13 @@ fn flush_shards(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let shards: Vec<Vec<u8>> = args.iter().map(<[u8]>::to_vec).collect();
-    if !cx.server().replica.refuses_writes() {
+    if !cx.server().replica.is_read_only() {
         return Err(CommandError::text(
             "TRYAGAIN This node does not know yet what the cluster follows",
         ));
     }
-    cx.offload_ok(reply, move |server| {
-        crate::databases::flush::flush_led_shards(
+    cx.offload_and_reply_ok(reply, move |server| {
+        crate::databases::flush::flush_as_leader(
             &server.data,
             &server.notifier,
             &databases,

@@ -16,7 +16,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use aryavarth_acl::spec::{Properties, RunsOn};
+use aryavarth_acl::spec::{CommandProperties, ExecutingNode};
 use aryavarth_keyspace::error::CommandResult;
 use aryavarth_node::ClusterHandle;
 use aryavarth_replication::GroupStatus;
@@ -29,8 +29,8 @@ use crate::psync::replica::LinkState;
 use crate::run::ServerContext;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("role", role)
-    .runs_on(RunsOn::Node)
-    .property(Properties::REPORTS)
+    .runs_on(ExecutingNode::Node)
+    .property(CommandProperties::ALLOWED_IN_CONSOLE)
     .arity(1)
     .flags("fast noscript loading stale")
     .categories("admin dangerous")
@@ -44,7 +44,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("role", role)
 /// server. In a cluster, the listed replicas are the followers of the shards that this node leads.
 fn role(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     if let Some(followed) = cx.server().replica.source_state() {
-        reply.array(5);
+        reply.array_header(5);
         reply.bulk(b"slave");
         let master = followed.master_address();
         reply.bulk(master.host.as_bytes());
@@ -60,7 +60,7 @@ fn role(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> C
     }
     if let Some(followed) = cx.server().reported_leader(cx.session) {
         let (host, port) = followed.host_and_port();
-        reply.array(5);
+        reply.array_header(5);
         reply.bulk(b"slave");
         reply.bulk(host.as_bytes());
         reply.integer(port.into());
@@ -72,12 +72,12 @@ fn role(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> C
     let FollowerReport { offset, mut followers, .. } =
         FollowerReport::collect(server.cluster.as_deref(), &server.primary.feed);
     followers.retain(|follower| follower.has_data);
-    reply.array(3);
+    reply.array_header(3);
     reply.bulk(b"master");
     reply.integer(offset as i64);
-    reply.array(followers.len());
+    reply.array_header(followers.len());
     for follower in followers {
-        reply.array(3);
+        reply.array_header(3);
         reply.bulk(follower.host.as_bytes());
         reply.bulk(follower.port.to_string().as_bytes());
         reply.bulk(follower.offset.to_string().as_bytes());
@@ -176,6 +176,7 @@ impl Follower {
 
 /// Returns the status of each data shard that this node leads.
 fn led(cluster: &ClusterHandle) -> impl Iterator<Item = GroupStatus> {
-    let groups = cluster.shards.led_shards().filter_map(|shard| cluster.shards.get(shard).group());
+    let groups =
+        cluster.shards.locally_led_shards().filter_map(|shard| cluster.shards.get(shard).group());
     groups.map(|group| group.status())
 }

@@ -16,8 +16,8 @@ use std::collections::BTreeSet;
 use std::fmt::{Display, Write as _};
 use std::sync::Arc;
 
-use aryavarth_acl::spec::{Properties, RunsOn, SpecialCommand, arg};
-use aryavarth_indexer::Status;
+use aryavarth_acl::spec::{CommandProperties, ExecutingNode, SpecialCommand, arg};
+use aryavarth_indexer::SearchIndexStatus;
 use aryavarth_keyspace::error::{CommandResult, parse_integer};
 use aryavarth_keyspace::handles::all_keys::{self, CountAccuracy};
 use aryavarth_keyspace::handles::context::CommandMode;
@@ -33,9 +33,9 @@ use crate::version::VERSION;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("info", info)
-        .special(SpecialCommand::Info)
-        .runs_on(RunsOn::Node)
-        .property(Properties::REPORTS)
+        .special_case(SpecialCommand::Info)
+        .runs_on(ExecutingNode::Node)
+        .property(CommandProperties::ALLOWED_IN_CONSOLE)
         .arity(-1)
         .flags("loading stale")
         .categories("dangerous")
@@ -157,7 +157,8 @@ fn search(page: &mut Page, server: &Server) {
     page.line("search_indexing_enabled", u8::from(is_enabled));
     page.line("search_cursors", server.search.cursors.count());
     for (number, (name, status)) in indexes.into_iter().enumerate() {
-        let Status { memory, files, percent, pending, is_too_large, has_failed, .. } = status;
+        let SearchIndexStatus { memory, files, percent, pending, is_too_large, has_failed, .. } =
+            status;
         let name = name.escape_ascii().to_string().replace([',', '='], "_");
         let facts = format_args!("name={name},memory={memory},percent={percent},pending={pending}");
         let facts = format_args!("{facts},too_large={}", u8::from(is_too_large));
@@ -189,7 +190,7 @@ const SECTIONS: [Section; 14] = [
 /// `INFO [section …]`
 fn info(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let is_keyspace = args.len() == 2 && args.matches_keyword(1, "KEYSPACE");
-    if is_keyspace && cx.session.client().flags().expects_all_shards(&cx.server().data) {
+    if is_keyspace && cx.session.client().flags().expects_single_server_view(&cx.server().data) {
         // This client expects cluster-wide counts, which a coordinating node sums across all
         // leaders. Scripts are rejected.
         return all_keys::reply_with_keyspace_stats(
@@ -208,11 +209,11 @@ fn info(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
         .map(|name| String::from_utf8_lossy(name).to_ascii_lowercase())
         .collect();
     let server = cx.server();
-    let refused = cx.data_context().write_rejection();
-    let awaited_keys = cx.data_context().awaited_key_count();
-    let keys_awaited_by_groups = cx.data_context().keys_awaited_by_groups();
+    let refused = cx.data_context().write_rejection_reason();
+    let awaited_keys = cx.data_context().blocking_key_count();
+    let keys_awaited_by_groups = cx.data_context().count_streams_with_blocked_groups();
     let reads_records = SECTIONS.iter().any(|it| it.name == KEYSPACE && it.is_shown(&names))
-        && (all_keys::samples_deadlines(&server.data) || server.data.exceeds_memory());
+        && (all_keys::needs_expiry_sampling(&server.data) || server.data.is_larger_than_memory());
     // Count exactly only if `keyspace` is requested by name. Monitoring tools poll all sections,
     // and must not make the server read its log each time.
     let verifies_writes = names.contains(KEYSPACE)

@@ -10,7 +10,7 @@ mod manual;
 
 use aryavarth_acl::spec::flags::Categories;
 use aryavarth_acl::spec::keys::{KeyPosition, key_positions};
-use aryavarth_acl::spec::{Properties, SpecialCommand, arg};
+use aryavarth_acl::spec::{CommandProperties, SpecialCommand, arg};
 use aryavarth_commands::help;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_resp::{Args, Reply};
@@ -34,12 +34,12 @@ pub(crate) const COMMANDS: &[Command] = &[Command::new("command", command)
 
 const SUBCOMMANDS: &[Command] = &[
     Command::new("command|count", count)
-        .property(Properties::REPORTS)
+        .property(CommandProperties::ALLOWED_IN_CONSOLE)
         .arity(2)
         .flags("loading stale")
         .docs("Counts the commands that this server knows", "2.8.13", "O(N) for N known commands"),
     Command::new("command|docs", docs)
-        .property(Properties::REPORTS)
+        .property(CommandProperties::ALLOWED_IN_CONSOLE)
         .arity(-2)
         .server_scoped()
         .flags("loading stale")
@@ -51,7 +51,7 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::string("command-name").optional().multiple()]),
     Command::new("command|info", info)
-        .property(Properties::REPORTS)
+        .property(CommandProperties::ALLOWED_IN_CONSOLE)
         .arity(-2)
         .server_scoped()
         .flags("loading stale")
@@ -63,7 +63,7 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::string("command-name").optional().multiple()]),
     Command::new("command|getkeys", get_keys)
-        .property(Properties::REPORTS)
+        .property(CommandProperties::ALLOWED_IN_CONSOLE)
         .arity(-3)
         .server_scoped()
         .flags("loading stale")
@@ -73,7 +73,7 @@ const SUBCOMMANDS: &[Command] = &[
             "O(N) for N arguments",
         ),
     Command::new("command|getkeysandflags", get_keys_and_flags)
-        .property(Properties::REPORTS)
+        .property(CommandProperties::ALLOWED_IN_CONSOLE)
         .arity(-3)
         .server_scoped()
         .flags("loading stale")
@@ -83,7 +83,7 @@ const SUBCOMMANDS: &[Command] = &[
             "O(N) for N arguments",
         ),
     Command::new("command|list", list)
-        .property(Properties::REPORTS)
+        .property(CommandProperties::ALLOWED_IN_CONSOLE)
         .arity(-2)
         .flags("loading stale")
         .tips(&["nondeterministic_output_order"])
@@ -99,7 +99,7 @@ const SUBCOMMANDS: &[Command] = &[
         .token("FILTERBY")
         .optional()]),
     Command::new("command|help", |cx, _, reply| help::reply_with_help(cx.spec, SUBCOMMANDS, reply))
-        .special(SpecialCommand::Help)
+        .special_case(SpecialCommand::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of COMMAND", "5.0.0", "O(1)"),
@@ -107,14 +107,14 @@ const SUBCOMMANDS: &[Command] = &[
 
 /// `COMMAND`
 fn command(_: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.array(COMMAND_COUNT);
-    registry::commands().for_each(|spec| entry::write(reply, spec));
+    reply.array_header(COMMAND_COUNT);
+    registry::commands().for_each(|spec| entry::write_command_info(reply, spec));
     Ok(())
 }
 
 /// `COMMAND COUNT`
 fn count(_: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.count(COMMAND_COUNT);
+    reply.unsigned_integer(COMMAND_COUNT);
     Ok(())
 }
 
@@ -123,10 +123,10 @@ fn info(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     if args.len() == 2 {
         return command(cx, args, reply);
     }
-    reply.array(args.len() - 2);
+    reply.array_header(args.len() - 2);
     for name in args.iter().skip(2) {
         match registry::find_by_full_name(name) {
-            Some(spec) => entry::write(reply, spec),
+            Some(spec) => entry::write_command_info(reply, spec),
             None => reply.null(),
         }
     }
@@ -139,7 +139,7 @@ fn docs(_: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
         2 => registry::commands().collect(),
         _ => args.iter().skip(2).filter_map(registry::find_by_full_name).collect(),
     };
-    reply.map(wanted.len());
+    reply.map_header(wanted.len());
     wanted.iter().for_each(|spec| manual::write_command_docs(reply, spec));
     Ok(())
 }
@@ -167,9 +167,9 @@ fn get_keys_and_flags(
 ) -> CommandResult {
     let request = args.starting_at(2);
     let keys = keys_within(request)?;
-    reply.array(keys.len());
+    reply.array_header(keys.len());
     for key in keys {
-        reply.array(2);
+        reply.array_header(2);
         reply.bulk(&request[key.index]);
         entry::write_string_set(reply, key.flags.names());
     }
@@ -186,7 +186,7 @@ fn list(_: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
                 registry::all().filter(|spec| matches(spec)).map(|spec| spec.full_name).collect()
             };
             if args.matches_keyword(3, "ACLCAT") {
-                let category = Categories::named(value);
+                let category = Categories::from_name(value);
                 matching(&|spec| category.is_some_and(|c| spec.categories.contains(c)))
             } else if args.matches_keyword(3, "PATTERN") {
                 let pattern = glob::Pattern::new_checked(&value.to_ascii_lowercase())?;

@@ -4,7 +4,7 @@ mod graph;
 
 use std::time::Duration;
 
-use aryavarth_acl::spec::{Properties, SpecialCommand, arg};
+use aryavarth_acl::spec::{CommandProperties, SpecialCommand, arg};
 use aryavarth_commands::help;
 use aryavarth_connections::stats::CommandTotals;
 use aryavarth_connections::stats::latency::LatencyHistory;
@@ -24,7 +24,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command::container("latency", SUBCOMMA
 
 const SUBCOMMANDS: &[Command] = &[
     Command::new("latency|latest", latest)
-        .property(Properties::REPORTS)
+        .property(CommandProperties::ALLOWED_IN_CONSOLE)
         .arity(2)
         .flags("admin noscript loading stale")
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
@@ -34,7 +34,7 @@ const SUBCOMMANDS: &[Command] = &[
             "O(N) for N events",
         ),
     Command::new("latency|history", history)
-        .property(Properties::REPORTS)
+        .property(CommandProperties::ALLOWED_IN_CONSOLE)
         .arity(3)
         .flags("admin noscript loading stale")
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
@@ -45,14 +45,14 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::string("event")]),
     Command::new("latency|reset", reset)
-        .property(Properties::RUNS_WHILE_SUBSCRIBED)
+        .property(CommandProperties::RUNS_WHILE_SUBSCRIBED)
         .arity(-2)
         .flags("admin noscript loading stale")
         .tips(&["request_policy:all_nodes", "response_policy:agg_sum"])
         .docs("Forgets the delays of some or all events", "2.8.13", "O(N) for N events")
         .arguments(&[arg::string("event").optional().multiple()]),
     Command::new("latency|doctor", doctor)
-        .property(Properties::REPORTS)
+        .property(CommandProperties::ALLOWED_IN_CONSOLE)
         .arity(2)
         .flags("admin noscript loading stale")
         .tips(&["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"])
@@ -68,7 +68,7 @@ const SUBCOMMANDS: &[Command] = &[
         .docs("Draws the delays of an event as text", "2.8.13", "O(N) for N recorded delays")
         .arguments(&[arg::string("event")]),
     Command::new("latency|histogram", histogram)
-        .property(Properties::REPORTS)
+        .property(CommandProperties::ALLOWED_IN_CONSOLE)
         .arity(-2)
         .server_scoped()
         .flags("admin noscript loading stale")
@@ -80,7 +80,7 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::string("command").optional().multiple()]),
     Command::new("latency|help", |cx, _, reply| help::reply_with_help(cx.spec, SUBCOMMANDS, reply))
-        .special(SpecialCommand::Help)
+        .special_case(SpecialCommand::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of LATENCY", "2.8.13", "O(1)"),
@@ -92,10 +92,10 @@ const MICROSECOND: usize = 10;
 /// `LATENCY LATEST`
 fn latest(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let all = cx.server().diagnostics.latency().histories();
-    reply.array(all.len());
+    reply.array_header(all.len());
     for (event, series) in &all {
         let last = series.samples.back();
-        reply.array(4);
+        reply.array_header(4);
         reply.bulk(event.as_bytes());
         reply.integer(last.map_or(0, |sample| sample.at as i64));
         reply.integer(last.map_or(0, |sample| sample.millis as i64));
@@ -117,9 +117,9 @@ fn series(cx: &ServerContext<'_, '_>, event: &[u8]) -> Option<(&'static str, Lat
 /// `LATENCY HISTORY event`
 fn history(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let samples = series(cx, &args[2]).map_or_else(Default::default, |(_, series)| series.samples);
-    reply.array(samples.len());
+    reply.array_header(samples.len());
     for sample in samples {
-        reply.array(2);
+        reply.array_header(2);
         reply.integer(sample.at as i64);
         reply.integer(sample.millis as i64);
     }
@@ -129,7 +129,7 @@ fn history(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>
 /// `LATENCY RESET [event …]`
 fn reset(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let names: Vec<&[u8]> = args.iter().skip(2).collect();
-    reply.count(cx.server().diagnostics.latency().reset(&names));
+    reply.unsigned_integer(cx.server().diagnostics.latency().reset(&names));
     Ok(())
 }
 
@@ -139,7 +139,7 @@ fn graph(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
         let event = truncate_for_error(&args[2]);
         return Err(CommandError::new(format!("ERR No samples available for event '{event}'")));
     };
-    reply.verbatim(&graph::draw(event, &series, aryavarth_base::clock::wall().as_secs()));
+    reply.verbatim(&graph::draw(event, &series, aryavarth_base::clock::wall_clock_now().as_secs()));
     Ok(())
 }
 
@@ -197,16 +197,16 @@ fn histogram(
             .collect(),
     };
     let is_shown = server.config.snapshot().latency_tracking == Switch::Yes;
-    let totals = wanted.iter().map(|spec| (spec, server.stats.totals(spec.id)));
+    let totals = wanted.iter().map(|spec| (spec, server.stats.command_totals(spec.id)));
     let totals: Vec<_> = totals.filter(|(_, totals)| is_shown && totals.calls > 0).collect();
-    reply.map(totals.len());
+    reply.map_header(totals.len());
     for (spec, totals) in totals {
         reply.bulk(spec.full_name.as_bytes());
-        reply.map(2);
-        reply.field("calls").integer(totals.calls as i64);
+        reply.map_header(2);
+        reply.map_key("calls").integer(totals.calls as i64);
         reply.bulk(b"histogram_usec");
         let steps = cumulative(&totals);
-        reply.map(steps.len());
+        reply.map_header(steps.len());
         for (micros, count) in steps {
             reply.integer(micros as i64);
             reply.integer(count as i64);

@@ -10,11 +10,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use aryavarth_acl::spec::{Properties, RunsOn, SpecialCommand, arg};
+use aryavarth_acl::spec::{CommandProperties, ExecutingNode, SpecialCommand, arg};
 use aryavarth_keyspace::Shutdown;
 use aryavarth_keyspace::error::{CommandError, CommandResult, IN_TRANSACTION};
 use aryavarth_keyspace::handles::context::CommandMode;
-use aryavarth_node::IncompleteCopy;
+use aryavarth_node::IncompleteCopyError;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_settings::{ShutdownFlag, ShutdownFlags};
 
@@ -22,14 +22,14 @@ use crate::command::Command;
 use crate::proxy::replicated::ReplicatedServerState;
 use crate::psync::primary::rewrite;
 use crate::psync::primary::shutdown_wait;
-use crate::rdb_files::state::SaveInProgress;
+use crate::rdb_files::state::SaveInProgressError;
 use crate::rdb_files::{self, ShutdownBehavior, names};
 use crate::run::ServerContext;
 use crate::stop;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("lastsave", last_save)
-        .property(Properties::REPORTS)
+        .property(CommandProperties::ALLOWED_IN_CONSOLE)
         .arity(1)
         .flags("fast loading stale")
         .categories("admin dangerous")
@@ -61,16 +61,16 @@ pub(crate) const COMMANDS: &[Command] = &[
             "O(N) for N bytes of data, on another thread",
         ),
     Command::new("time", time)
-        .property(Properties::REPORTS)
+        .property(CommandProperties::ALLOWED_IN_CONSOLE)
         .arity(1)
         .flags("fast loading stale")
         .node_independent()
         .tips(&["nondeterministic_output"])
         .docs("Reads the server's clock, as seconds since 1970 and microseconds", "2.6.0", "O(1)"),
     Command::new("shutdown", shutdown)
-        .special(SpecialCommand::Shutdown)
-        .runs_on(RunsOn::Node)
-        .property(Properties::AUDITED)
+        .special_case(SpecialCommand::Shutdown)
+        .runs_on(ExecutingNode::Node)
+        .property(CommandProperties::AUDITED)
         .arity(-1)
         .flags("admin noscript loading stale no_multi allow_busy")
         .docs(
@@ -107,8 +107,8 @@ pub(crate) fn save(
     _: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    cx.server().checkpoints.begin().map_err(|SaveInProgress| BUSY)?;
-    cx.offload_ok(reply, |server| rdb_files::save(server, ShutdownBehavior::Abort))
+    cx.server().checkpoints.begin().map_err(|SaveInProgressError| BUSY)?;
+    cx.offload_and_reply_ok(reply, |server| rdb_files::save(server, ShutdownBehavior::Abort))
 }
 
 /// `BGSAVE [SCHEDULE]`, or `BGSAVE TO directory`, which copies the store.
@@ -124,7 +124,7 @@ fn background_save(
         return Err(CommandError::Syntax);
     }
     let server = cx.server();
-    server.checkpoints.begin().map_err(|SaveInProgress| BUSY)?;
+    server.checkpoints.begin().map_err(|SaveInProgressError| BUSY)?;
     let own = Arc::clone(server);
     // Use a dedicated thread, so that writing a large file does not delay other background jobs.
     let started = std::thread::Builder::new().name("aryavarth-save".to_owned()).spawn(move || {
@@ -135,7 +135,7 @@ fn background_save(
         server.checkpoints.end(Err(format!("cannot start a thread: {error}")));
         return Err(CommandError::new(format!("ERR cannot start a thread: {error}")));
     }
-    reply.simple("Background saving started");
+    reply.simple_string("Background saving started");
     Ok(())
 }
 
@@ -165,12 +165,12 @@ fn back_up(
     let directory = PathBuf::from(directory);
     let client = cx.session.client().origin().clone();
     let written = cx.data_context().propose_open_batches();
-    cx.offload_ok(reply, move |server| {
+    cx.offload_and_reply_ok(reply, move |server| {
         let directory = names::resolve_copy_target(&server.config.snapshot(), &client, &directory)?;
         server.data.await_batches(&written)?;
         let last_load = server.loading.ended.load(Ordering::Relaxed);
         let report =
-            server.copy_all_data(&directory).map_err(|why| not_whole(why, &directory))??;
+            server.copy_full_dataset(&directory).map_err(|why| not_whole(why, &directory))??;
         if server.loading.is_active() || server.loading.ended.load(Ordering::Relaxed) != last_load {
             let path = directory.display();
             let text = format!("TRYAGAIN the data was replaced meanwhile; {path} is no backup");
@@ -186,8 +186,8 @@ fn back_up(
     })
 }
 
-fn not_whole(why: IncompleteCopy, directory: &Path) -> CommandError {
-    if let IncompleteCopy::Part { .. } = why {
+fn not_whole(why: IncompleteCopyError, directory: &Path) -> CommandError {
+    if let IncompleteCopyError::Part { .. } = why {
         return CommandError::from_reason(why);
     }
     CommandError::new(format!(
@@ -203,14 +203,14 @@ fn rewrite_log(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     rewrite::start(cx.server())?;
-    reply.simple("Background append only file rewriting started");
+    reply.simple_string("Background append only file rewriting started");
     Ok(())
 }
 
 /// `TIME`
 fn time(_: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let now = aryavarth_base::clock::wall();
-    reply.array(2);
+    let now = aryavarth_base::clock::wall_clock_now();
+    reply.array_header(2);
     reply.bulk(now.as_secs().to_string().as_bytes());
     reply.bulk(now.subsec_micros().to_string().as_bytes());
     Ok(())
@@ -249,7 +249,7 @@ fn shutdown(
     // has no file to save, because other nodes can already serve the client.
     let server = cx.server();
     let has_save_points = !server.config.snapshot().save.is_empty();
-    if server.cluster.is_none() || has_save_points || flags.has(ShutdownFlag::Save) {
+    if server.cluster.is_none() || has_save_points || flags.contains(ShutdownFlag::Save) {
         server.shutdown_clients.add(cx.session.client().id());
     }
     if stop::must_wait_for_replicas(cx.server(), &flags) {
@@ -257,11 +257,11 @@ fn shutdown(
         // `SHUTDOWN ABORT`.
         let client = Arc::clone(cx.session.client());
         return cx.offload(reply, move |server, _| {
-            stop::run(server, &flags).map(|()| server.workers.kill(&client))
+            stop::run(server, &flags).map(|()| server.workers.kill_client(&client))
         });
     }
     cx.session.close();
-    let saves = flags.has(ShutdownFlag::Save);
+    let saves = flags.contains(ShutdownFlag::Save);
     if !saves {
         stop::finish_shutdown(cx.server(), &flags, None)?;
         if cx.server().cluster.is_none() {
@@ -272,7 +272,7 @@ fn shutdown(
         if saves {
             stop::finish_shutdown(server, &flags, None)?;
         }
-        await_handover(server.data.shutdown(), server.replicated.as_ref());
+        await_handover(server.data.shutdown_signal(), server.replicated.as_ref());
         Ok(())
     })
 }
@@ -296,9 +296,9 @@ mod tests {
         checkpoints.begin().unwrap();
         assert!(checkpoints.begin().is_err() && checkpoints.is_in_progress());
         checkpoints.end(Err("no room".to_owned()));
-        assert!(!checkpoints.is_in_progress() && !checkpoints.last_succeeded());
+        assert!(!checkpoints.is_in_progress() && !checkpoints.last_save_succeeded());
         checkpoints.begin().unwrap();
         checkpoints.end(Ok(()));
-        assert!(checkpoints.save_count() == 1 && checkpoints.last_succeeded());
+        assert!(checkpoints.save_count() == 1 && checkpoints.last_save_succeeded());
     }
 }

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use aryavarth_acl::spec::{Properties, SpecialCommand, arg};
+use aryavarth_acl::spec::{CommandProperties, SpecialCommand, arg};
 use aryavarth_commands::help;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
 use aryavarth_keyspace::handles::all_keys::{self, CountAccuracy};
@@ -37,7 +37,7 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::KEY, arg::integer("count").token("SAMPLES").optional()]),
     Command::new("memory|stats", stats)
-        .property(Properties::REPORTS)
+        .property(CommandProperties::ALLOWED_IN_CONSOLE)
         .arity(2)
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
         .docs(
@@ -46,7 +46,7 @@ const SUBCOMMANDS: &[Command] = &[
             "O(N) for N connections and databases",
         ),
     Command::new("memory|doctor", doctor)
-        .property(Properties::REPORTS)
+        .property(CommandProperties::ALLOWED_IN_CONSOLE)
         .arity(2)
         .tips(&["nondeterministic_output", "request_policy:all_shards", "response_policy:special"])
         .docs(
@@ -63,7 +63,7 @@ const SUBCOMMANDS: &[Command] = &[
         .tips(&["request_policy:all_shards", "response_policy:all_succeeded"])
         .docs("Has no effect, and replies OK", "4.0.0", "O(1)"),
     Command::new("memory|help", |cx, _, reply| help::reply_with_help(cx.spec, SUBCOMMANDS, reply))
-        .special(SpecialCommand::Help)
+        .special_case(SpecialCommand::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of MEMORY", "4.0.0", "O(1)"),
@@ -92,7 +92,7 @@ fn usage(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
 fn stats(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let server = cx.server();
     // Counting keys involves looking up the server's internal keys, which may block on the disk.
-    if server.data.exceeds_memory() {
+    if server.data.is_larger_than_memory() {
         cx.offload(reply, write_stats)
     } else {
         write_stats(server, reply)
@@ -132,11 +132,11 @@ fn write_stats(server: &Arc<Server>, reply: &mut Reply<'_>) -> CommandResult {
         ("dataset.percentage", report.dataset_percentage()),
         ("peak.percentage", report.peak_percentage()),
         ("allocator-fragmentation.ratio", report.fragmentation_ratio()),
-        ("rss-overhead.ratio", report.mapped_ratio()),
+        ("rss-overhead.ratio", report.mapped_memory_ratio()),
         ("fragmentation", report.fragmentation_ratio()),
         constants::MEMORY_STATS_RATIO,
     ];
-    reply.map(counts.len() + constants::MEMORY_STATS.len() + databases.len() + ratios.len());
+    reply.map_header(counts.len() + constants::MEMORY_STATS.len() + databases.len() + ratios.len());
     for (name, count) in counts.into_iter().chain(constants::MEMORY_STATS) {
         reply.bulk(name.as_bytes());
         reply.integer(count as i64);
@@ -147,10 +147,10 @@ fn write_stats(server: &Arc<Server>, reply: &mut Reply<'_>) -> CommandResult {
         let share =
             u128::from(store.index_bytes) * u128::from(keys) / u128::from(store.keys.max(1));
         reply.bulk(format!("db.{database}").as_bytes());
-        reply.map(2);
+        reply.map_header(2);
         reply.bulk(b"overhead.hashtable.main");
         reply.integer(share as i64);
-        let (name, value) = constants::MEMORY_STATS_OF_DATABASE;
+        let (name, value) = constants::PER_DATABASE_MEMORY_STAT;
         reply.bulk(name.as_bytes());
         reply.integer(value);
     }

@@ -19,7 +19,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command::container("module", SUBCOMMAN
 
 const SUBCOMMANDS: &[Command] = &[
     Command::new("module|help", |cx, _, reply| help::reply_with_help(cx.spec, SUBCOMMANDS, reply))
-        .special(SpecialCommand::Help)
+        .special_case(SpecialCommand::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of MODULE", "5.0.0", "O(1)"),
@@ -57,13 +57,13 @@ const MODULE_ARGUMENTS: Argument = arg::string("arg").optional().multiple();
 
 /// `MODULE LIST`
 fn list(_: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.array(MODULES.len());
+    reply.array_header(MODULES.len());
     for name in MODULES {
-        reply.map(4);
-        reply.field("name").bulk(name.as_bytes());
-        reply.field("ver").integer(MODULE_VERSION);
-        reply.field("path").bulk(b"");
-        reply.field("args").array(0);
+        reply.map_header(4);
+        reply.map_key("name").bulk(name.as_bytes());
+        reply.map_key("ver").integer(MODULE_VERSION);
+        reply.map_key("path").bulk(b"");
+        reply.map_key("args").array_header(0);
     }
     Ok(())
 }

@@ -9,7 +9,7 @@ use crate::command::Command;
 use crate::run::ServerContext;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("monitor", monitor)
-    .special(SpecialCommand::Monitor)
+    .special_case(SpecialCommand::Monitor)
     .arity(1)
     .reads_all_values()
     .flags("admin noscript loading stale")

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use aryavarth_acl::spec::{Properties, arg};
+use aryavarth_acl::spec::{CommandProperties, arg};
 use aryavarth_base::clock;
 use aryavarth_connections::session::staging::StagedDataset;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
@@ -22,7 +22,7 @@ use crate::run::ServerContext;
 use crate::server::Server;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("replacedata", replace_data)
-    .property(Properties::SENT_BY_NODES)
+    .property(CommandProperties::SENT_BY_NODES)
     .arity(-2)
     .writes_all_values()
     .flags("admin noscript no_multi")
@@ -70,8 +70,9 @@ fn replace_data(
     {
         let name = args[2].to_vec();
         let shards: Vec<Vec<u8>> = args.iter().skip(3).map(<[u8]>::to_vec).collect();
-        return cx
-            .offload_ok(reply, move |server| step::run_requested_step(server, &name, &shards));
+        return cx.offload_and_reply_ok(reply, move |server| {
+            step::run_requested_step(server, &name, &shards)
+        });
     }
     if is("BEGIN", 2) {
         return begin(cx, reply);
@@ -84,14 +85,14 @@ fn replace_data(
     if !is("COMMIT", 2) && !is("ABORT", 2) {
         return Err(CommandError::Syntax);
     }
-    let staging = cx.session.take_staging().ok_or(NOT_BEGUN)?;
+    let staging = cx.session.take_staged_dataset().ok_or(NOT_BEGUN)?;
     if args.matches_keyword(1, "ABORT") {
-        return cx.offload_ok(reply, move |server| {
+        return cx.offload_and_reply_ok(reply, move |server| {
             replacement::abort(server, &staging);
             Ok(())
         });
     }
-    cx.offload_ok(reply, move |server| {
+    cx.offload_and_reply_ok(reply, move |server| {
         replacement::commit(server, &staging, || ())
             .inspect_err(|_| replacement::abort(server, &staging))
     })
@@ -118,22 +119,22 @@ fn receive(
     bytes: Vec<u8>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let staging = cx.session.staging().cloned().ok_or(NOT_BEGUN)?;
+    let staging = cx.session.staged_dataset().cloned().ok_or(NOT_BEGUN)?;
     cx.offload(reply, move |server, reply| {
         staging.stop_idle_timer();
         let outcome = keep_part(&server.data, &staging, &bytes).and_then(|()| match action {
             Action::Part => Ok(Vec::new()),
             Action::Add | Action::Try => add(server, &staging, action),
         });
-        staging.start_idle_timer(clock::monotonic());
+        staging.start_idle_timer(clock::monotonic_now());
         let refused = outcome.inspect_err(|_| replacement::abort(server, &staging))?;
         if action != Action::Try {
             reply.ok();
             return Ok(());
         }
-        reply.array(refused.len());
+        reply.array_header(refused.len());
         for RefusedKey { database, key, error } in refused {
-            reply.array(3);
+            reply.array_header(3);
             reply.integer(database.0.into());
             reply.bulk(&key);
             reply.bulk(error.as_bytes());
@@ -146,22 +147,22 @@ fn begin(cx: &mut ServerContext<'_, '_>, reply: &mut Reply<'_>) -> CommandResult
     if !cx.session.user().may_access_all_keys() {
         return Err(CommandError::text("NOPERM REPLACEDATA needs permission for all keys"));
     }
-    if cx.server().replica.refuses_writes() {
+    if cx.server().replica.is_read_only() {
         return Err(CommandError::text(
             "READONLY The server is a replica: end that with `migrate finish` or REPLICAOF NO ONE",
         ));
     }
-    if cx.session.staging().is_some_and(|staging| !staging.has_ended()) {
+    if cx.session.staged_dataset().is_some_and(|staging| !staging.has_ended()) {
         return Err(CommandError::text("ERR A replacement is already running on this connection"));
     }
-    let staging = replacement::new_staging();
+    let staging = replacement::new_staged_dataset();
     cx.session.begin_staging(Arc::clone(&staging));
-    let deadline = clock::monotonic() + BUSY_TIMEOUT;
+    let deadline = clock::monotonic_now() + BUSY_TIMEOUT;
     let address = cx.session.client().origin().peer_address();
-    cx.offload_ok(reply, move |server| {
-        replacement::begin(server, &staging, || clock::monotonic() < deadline)?;
+    cx.offload_and_reply_ok(reply, move |server| {
+        replacement::begin(server, &staging, || clock::monotonic_now() < deadline)?;
         tracing::info!(address, "restore started: clients can only read");
-        staging.start_idle_timer(clock::monotonic());
+        staging.start_idle_timer(clock::monotonic_now());
         Ok(())
     })
 }
@@ -185,7 +186,7 @@ fn add(
     staging: &StagedDataset,
     action: Action,
 ) -> Result<Vec<RefusedKey>, CommandError> {
-    staging.load_parts(|bytes, database| {
+    staging.load_buffered_parts(|bytes, database| {
         let mut loader = StagingLoader::open(server, staging, *database)?;
         let keys = loader.add_and_return_keys(&bytes)?;
         drop(bytes);

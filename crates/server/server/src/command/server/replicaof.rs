@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use aryavarth_acl::spec::{Properties, SpecialCommand, arg};
+use aryavarth_acl::spec::{CommandProperties, SpecialCommand, arg};
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_keyspace::handles::context::CommandMode;
 use aryavarth_resp::{Args, Reply};
@@ -14,8 +14,8 @@ use crate::server::Server;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("replicaof", replica_of)
-        .special(SpecialCommand::ReplicaOf)
-        .property(Properties::AUDITED)
+        .special_case(SpecialCommand::ReplicaOf)
+        .property(CommandProperties::AUDITED)
         .arity(3)
         .writes_all_values()
         .flags("admin noscript stale no_async_loading loading")
@@ -26,8 +26,8 @@ pub(crate) const COMMANDS: &[Command] = &[
         )
         .arguments(&[SOURCE]),
     Command::new("slaveof", replica_of)
-        .special(SpecialCommand::ReplicaOf)
-        .property(Properties::AUDITED)
+        .special_case(SpecialCommand::ReplicaOf)
+        .property(CommandProperties::AUDITED)
         .arity(3)
         .writes_all_values()
         .flags("admin noscript stale no_async_loading loading")
@@ -53,7 +53,7 @@ fn replica_of(
     let server = cx.server();
     let is_end = args.matches_keyword(1, "NO") && args.matches_keyword(2, "ONE");
     if is_end
-        && !server.replica.refuses_writes()
+        && !server.replica.is_read_only()
         && (server.cluster.is_none() || cx.mode == CommandMode::Transaction)
     {
         reply.ok();
@@ -75,7 +75,7 @@ fn replica_of(
         reply.ok();
         return Ok(());
     }
-    cx.offload_ok(reply, move |server| change_replication_source(server, order))
+    cx.offload_and_reply_ok(reply, move |server| change_replication_source(server, order))
 }
 
 /// Applies a `REPLICAOF` request. A saved `replicaof` setting would replace a standalone server's

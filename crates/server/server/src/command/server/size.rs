@@ -1,6 +1,6 @@
 //! `DBSIZE`, which returns the number of keys in the selected database.
 
-use aryavarth_acl::spec::{Properties, SpecialCommand};
+use aryavarth_acl::spec::{CommandProperties, SpecialCommand};
 use aryavarth_keyspace::error::CommandResult;
 use aryavarth_keyspace::handles::all_keys;
 use aryavarth_resp::{Args, Reply};
@@ -9,8 +9,8 @@ use crate::command::Command;
 use crate::run::ServerContext;
 
 pub(crate) const COMMANDS: &[Command] = &[Command::new("dbsize", db_size)
-    .special(SpecialCommand::DbSize)
-    .property(Properties::REPORTS)
+    .special_case(SpecialCommand::DbSize)
+    .property(CommandProperties::ALLOWED_IN_CONSOLE)
     .arity(1)
     .flags("readonly fast")
     .keyspace_wide()

@@ -1,6 +1,6 @@
 //! `SLOWLOG`, which lists the most recent slow commands.
 
-use aryavarth_acl::spec::{Properties, SpecialCommand, arg};
+use aryavarth_acl::spec::{CommandProperties, SpecialCommand, arg};
 use aryavarth_commands::help;
 use aryavarth_connections::stats::latency::SlowCommand;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
@@ -18,7 +18,7 @@ pub(crate) const COMMANDS: &[Command] = &[Command::container("slowlog", SUBCOMMA
 
 const SUBCOMMANDS: &[Command] = &[
     Command::new("slowlog|get", get)
-        .property(Properties::REPORTS)
+        .property(CommandProperties::ALLOWED_IN_CONSOLE)
         .arity(-2)
         .flags("admin loading stale")
         .tips(&["request_policy:all_nodes", "nondeterministic_output"])
@@ -29,19 +29,19 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::integer("count").optional()]),
     Command::new("slowlog|len", len)
-        .property(Properties::REPORTS)
+        .property(CommandProperties::ALLOWED_IN_CONSOLE)
         .arity(2)
         .flags("admin loading stale")
         .tips(&["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"])
         .docs("Counts the recorded slow commands", "2.2.12", "O(1)"),
     Command::new("slowlog|reset", reset)
-        .property(Properties::RUNS_WHILE_SUBSCRIBED)
+        .property(CommandProperties::RUNS_WHILE_SUBSCRIBED)
         .arity(2)
         .flags("admin loading stale")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
         .docs("Forgets the recorded slow commands", "2.2.12", "O(N) for N recorded commands"),
     Command::new("slowlog|help", |cx, _, reply| help::reply_with_help(cx.spec, SUBCOMMANDS, reply))
-        .special(SpecialCommand::Help)
+        .special_case(SpecialCommand::Help)
         .arity(2)
         .flags("loading stale")
         .docs("Lists the subcommands of SLOWLOG", "6.2.0", "O(1)"),
@@ -63,18 +63,18 @@ fn get(cx: &mut ServerContext<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
         },
         _ => return Err(CommandError::WrongArguments("slowlog|get")),
     };
-    let mut commands = cx.server().diagnostics.slow_log().newest(count);
+    let mut commands = cx.server().diagnostics.slow_log().latest_entries(count);
     let user = cx.session.user();
     if !user.may_read_all_values(cx.spec) {
-        commands.iter_mut().for_each(|it| it.hide_arguments());
+        commands.iter_mut().for_each(|it| it.redact_arguments());
     }
-    reply.array(commands.len());
+    reply.array_header(commands.len());
     commands.iter().for_each(|command| write_slow(reply, command));
     Ok(())
 }
 
 fn write_slow(reply: &mut Reply<'_>, command: &SlowCommand) {
-    reply.array(6);
+    reply.array_header(6);
     reply.integer(command.id as i64);
     reply.integer(command.at as i64);
     reply.integer(command.took.as_micros() as i64);
@@ -86,7 +86,7 @@ fn write_slow(reply: &mut Reply<'_>, command: &SlowCommand) {
 
 /// `SLOWLOG LEN`
 fn len(cx: &mut ServerContext<'_, '_>, _: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    reply.count(cx.server().diagnostics.slow_log().len());
+    reply.unsigned_integer(cx.server().diagnostics.slow_log().len());
     Ok(())
 }
 

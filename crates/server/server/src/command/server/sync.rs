@@ -13,7 +13,7 @@
 
 use std::sync::atomic::Ordering;
 
-use aryavarth_acl::spec::{RunsOn, SpecialCommand};
+use aryavarth_acl::spec::{ExecutingNode, SpecialCommand};
 use aryavarth_keyspace::error::{CommandError, CommandResult, truncate_for_error};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_types::integer;
@@ -28,13 +28,13 @@ use crate::server::build::random_id;
 
 pub(crate) const COMMANDS: &[Command] = &[
     Command::new("replconf", replconf)
-        .runs_on(RunsOn::Leader)
+        .runs_on(ExecutingNode::Leader)
         .arity(-1)
         .flags("admin noscript loading stale allow_busy")
         .docs("Receives the options and acknowledgments of a replica", "3.0.0", "O(1)"),
     Command::new("sync", sync)
-        .special(SpecialCommand::Sync)
-        .runs_on(RunsOn::Leader)
+        .special_case(SpecialCommand::Sync)
+        .runs_on(ExecutingNode::Leader)
         .arity(1)
         .reads_all_values()
         .flags("admin noscript no_async_loading no_multi")
@@ -44,8 +44,8 @@ pub(crate) const COMMANDS: &[Command] = &[
             "O(N) for N bytes of data",
         ),
     Command::new("psync", sync)
-        .special(SpecialCommand::Sync)
-        .runs_on(RunsOn::Leader)
+        .special_case(SpecialCommand::Sync)
+        .runs_on(ExecutingNode::Leader)
         .arity(-3)
         .reads_all_values()
         .flags("admin noscript no_async_loading no_multi")
@@ -100,7 +100,7 @@ fn replconf(
                 let major = value.split(|byte| *byte == b'.').next().and_then(parse_number);
                 announced.format = major.filter(|major| *major >= 9).map(|_| Format::Valkey9);
             }
-            b"ip-address" => cx.session.announce_host(parse_host(value)?),
+            b"ip-address" => cx.session.set_announced_host(parse_host(value)?),
             name => {
                 let name = truncate_for_error(name);
                 return Err(CommandError::new(format!("ERR Unrecognized REPLCONF option: {name}")));
@@ -152,9 +152,9 @@ fn sync(cx: &mut ServerContext<'_, '_>, args: Args<'_>, _: &mut Reply<'_>) -> Co
     if args.len() > 1 {
         start.insert_str(0, &format!("+FULLRESYNC {} 0\r\n", cx.server().instance.run_id));
     }
-    let transfer = rdb_files::send(cx.server(), cx.session.client(), content, [start, mark]);
+    let transfer = rdb_files::send_rdb(cx.server(), cx.session.client(), content, [start, mark]);
     cx.session.send_snapshot(transfer.map_err(CommandError::from_reason)?);
-    cx.session.client().become_replica();
+    cx.session.client().mark_as_replica();
     cx.server().primary.syncs.full.fetch_add(1, Ordering::Relaxed);
     Ok(())
 }
@@ -182,7 +182,7 @@ fn follow(cx: &mut ServerContext<'_, '_>, args: Args<'_>) -> CommandResult {
         },
     };
     let announced = (cx.session.replconf_options(), cx.session.take_announced_host());
-    let transfer = primary::serve(server, cx.session.client(), announced, request);
+    let transfer = primary::serve_replica(server, cx.session.client(), announced, request);
     cx.session.send_stream(transfer.map_err(CommandError::from_reason)?);
     Ok(())
 }

@@ -7,15 +7,15 @@ use aryavarth_keyspace::random::random;
 use aryavarth_resp::{Protocol, Reply};
 
 use super::PartReply;
-use crate::proxy::replies::{after_line, parse_tagged_integer};
+use crate::proxy::replies::{parse_tagged_integer, skip_line};
 
-pub(super) fn sum(parts: &[PartReply], _: Protocol) -> Option<Vec<u8>> {
+pub(super) fn sum_replies(parts: &[PartReply], _: Protocol) -> Option<Vec<u8>> {
     Some(format!(":{}\r\n", total(parts, b':')?).into_bytes())
 }
 
 pub(super) fn concat_lists(parts: &[PartReply], _: Protocol) -> Option<Vec<u8>> {
     let header = format!("*{}\r\n", total(parts, b'*')?);
-    let elements = parts.iter().map(|part| after_line(&part.bytes));
+    let elements = parts.iter().map(|part| skip_line(&part.bytes));
     let pieces: Option<Vec<_>> = [Some(header.as_bytes())].into_iter().chain(elements).collect();
     Some(pieces?.concat())
 }

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use aryavarth_keyspace::RequestOrigin;
-use aryavarth_keyspace::error::{CommandError, LONG_REPLY};
+use aryavarth_keyspace::error::{CommandError, REPLY_TOO_LONG};
 use aryavarth_node::Member;
 use aryavarth_replication::Timeout;
 use aryavarth_resp::{ErrorKind, OwnedRequest, Reply, cmd};
@@ -31,7 +31,7 @@ use tokio::time::Instant;
 pub(crate) use self::scan::is_cluster_cursor;
 use self::shards::ShardWithSlots;
 use super::client::{ForwardOutcome, LEADER_TIMEOUT, RETRY_DELAY, send_to_leader};
-use super::requests::{CallPrecondition, ForwardedRequests, RetryRisk, encode};
+use super::requests::{CallPrecondition, ForwardedRequests, RetrySafety, encode};
 use crate::server::Server;
 
 /// Number of consecutive checks that must find a leader deposed before the wait for its answer is
@@ -103,12 +103,12 @@ impl KeyspaceRequest {
         let combine = match command {
             KeyspaceCommand::Scan => return self.scan(words.args()).await,
             KeyspaceCommand::Flush => return self.flush().await,
-            KeyspaceCommand::Count => combine::sum,
+            KeyspaceCommand::Count => combine::sum_replies,
             KeyspaceCommand::Info => combine::merge_keyspace_info,
             KeyspaceCommand::Keys => combine::concat_lists,
             KeyspaceCommand::Random => combine::pick_random_key,
         };
-        let parts = self.ask_all(self.forwarded.clone(), RetryRisk::None).await?;
+        let parts = self.ask_all(self.forwarded.clone(), RetrySafety::None).await?;
         let protocol = self.forwarded.protocol;
         // Combine the replies on a blocking thread, because they may be many megabytes and this
         // thread also serves Raft.
@@ -119,10 +119,13 @@ impl KeyspaceRequest {
     /// Flushes all shards. Nothing is deleted unless every shard has a reachable leader at the
     /// start.
     async fn flush(&mut self) -> Result<Vec<u8>, CommandError> {
-        let probe =
-            ForwardedRequests::from_node(Database::FIRST, RetryRisk::None, cmd("PING").packed());
-        self.ask_all(probe, RetryRisk::None).await?;
-        self.ask_all(self.forwarded.clone(), RetryRisk::Twice).await?;
+        let probe = ForwardedRequests::from_node(
+            Database::FIRST,
+            RetrySafety::None,
+            cmd("PING").to_resp_bytes(),
+        );
+        self.ask_all(probe, RetrySafety::None).await?;
+        self.ask_all(self.forwarded.clone(), RetrySafety::Twice).await?;
         Ok(b"+OK\r\n".to_vec())
     }
 
@@ -130,10 +133,10 @@ impl KeyspaceRequest {
     async fn ask_all(
         &mut self,
         requests: ForwardedRequests,
-        harm: RetryRisk,
+        harm: RetrySafety,
     ) -> Result<Vec<PartReply>, CommandError> {
         let server = Arc::clone(&self.server);
-        let mut charge = server.data.start_memory_charge(RequestOrigin::Client);
+        let mut charge = server.data.new_memory_charge(RequestOrigin::Client);
         let mut done: Vec<ShardWithSlots> = Vec::new();
         let mut parts = Vec::new();
         let mut may_have_run = false;
@@ -155,12 +158,12 @@ impl KeyspaceRequest {
                 match answer {
                     ForwardOutcome::Replies(bytes) if bytes.starts_with(b"-") => {
                         may_have_run |=
-                            ErrorKind::of_reply(&bytes) == Some(ErrorKind::OutcomeUnknown);
+                            ErrorKind::from_reply(&bytes) == Some(ErrorKind::OutcomeUnknown);
                         failure = Some(error_of(&bytes));
                     }
                     ForwardOutcome::Replies(bytes) if !charge.try_charge(bytes.len()) => {
                         may_have_run = true;
-                        failure = Some(LONG_REPLY);
+                        failure = Some(REPLY_TOO_LONG);
                     }
                     ForwardOutcome::Replies(bytes) => {
                         may_have_run = true;
@@ -170,7 +173,7 @@ impl KeyspaceRequest {
                     }
                     // Do not retry an unanswered flush. It may still run, and would delete keys
                     // written after the retry.
-                    ForwardOutcome::Missing if harm == RetryRisk::Twice => {
+                    ForwardOutcome::Missing if harm == RetrySafety::Twice => {
                         may_have_run = true;
                         failure = Some(INCOMPLETE);
                     }
@@ -186,7 +189,7 @@ impl KeyspaceRequest {
                 failure = self.pause().await.err();
             }
             match failure {
-                Some(error) if harm == RetryRisk::Twice && may_have_run => {
+                Some(error) if harm == RetrySafety::Twice && may_have_run => {
                     let text = format!("UNKNOWN Outcome unknown: some keys may remain: {error}");
                     return Err(CommandError::new(text));
                 }
@@ -203,10 +206,10 @@ impl KeyspaceRequest {
         done: &[ShardWithSlots],
     ) -> Result<BTreeMap<Option<NodeId>, Vec<ShardWithSlots>>, CommandError> {
         let cluster = self.server.cluster.as_deref().ok_or(INCOMPLETE)?;
-        let map = cluster.shards.slots().map().ok_or(INCOMPLETE)?;
+        let map = cluster.shards.slots().shard_map().ok_or(INCOMPLETE)?;
         let view = cluster.views.latest_view();
         let mut leaders: BTreeMap<_, Vec<_>> = BTreeMap::new();
-        for named in ShardWithSlots::all(map).filter(|it| !it.is_within(done)) {
+        for named in ShardWithSlots::all(map).filter(|it| !it.is_covered_by(done)) {
             leaders.entry(view.leaders.get(&named.id()).copied()).or_default().push(named);
         }
         Ok(leaders)
@@ -230,7 +233,7 @@ impl KeyspaceRequest {
         match answer {
             // The error text can be trusted here, because these replies never come from a script.
             ForwardOutcome::Replies(bytes)
-                if ErrorKind::of_reply(&bytes) == Some(ErrorKind::TryAgain) =>
+                if ErrorKind::from_reply(&bytes) == Some(ErrorKind::TryAgain) =>
             {
                 ForwardOutcome::Retry(String::new())
             }
@@ -260,7 +263,7 @@ impl KeyspaceRequest {
     async fn pause(&mut self) -> Result<(), CommandError> {
         let timeout = self.member.timing().scale(LEADER_TIMEOUT);
         let deadline = *self.deadline.get_or_insert(Instant::now() + timeout);
-        if Instant::now() >= deadline || self.server.data.shutdown().is_closing() {
+        if Instant::now() >= deadline || self.server.data.shutdown_signal().is_closing() {
             return Err(INCOMPLETE);
         }
         tokio::time::sleep(RETRY_DELAY).await;

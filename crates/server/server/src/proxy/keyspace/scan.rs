@@ -20,7 +20,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::shards::ShardWithSlots;
 use super::{INCOMPLETE, KeyspaceRequest, MALFORMED, error_of};
 use crate::proxy::client::ForwardOutcome;
-use crate::proxy::replies::after_line;
+use crate::proxy::replies::skip_line;
 
 /// The bit that identifies a cluster-wide cursor. It is never set in a single node's cursor.
 const OF_CLUSTER: u64 = 1 << (POSITION_BITS + u16::BITS);
@@ -44,7 +44,7 @@ impl KeyspaceRequest {
             let (done, position) = marks.locate(cursor);
             let (leader, shards) = leaders.into_iter().nth(done.into()).ok_or(INCOMPLETE)?;
             let start = Command::from_iter([&args[0]]).number_arg(position);
-            let request = args.iter().skip(2).fold(start, Command::arg).packed();
+            let request = args.iter().skip(2).fold(start, Command::arg).to_resp_bytes();
             match self.ask_leader(leader, shards, self.forwarded.with_requests(request)).await {
                 ForwardOutcome::Replies(bytes) if bytes.starts_with(b"-") => {
                     return Err(error_of(&bytes));
@@ -65,8 +65,8 @@ impl KeyspaceRequest {
 
 /// Splits a leader's `SCAN` reply into the next position and the encoded list of keys.
 fn page(reply: &[u8]) -> Option<(u64, &[u8])> {
-    let rest = after_line(after_line(reply)?)?;
-    Some((parse(rest.split(|byte| *byte == b'\r').next()?)?, after_line(rest)?))
+    let rest = skip_line(skip_line(reply)?)?;
+    Some((parse(rest.split(|byte| *byte == b'\r').next()?)?, skip_line(rest)?))
 }
 
 /// The range of tags that a cluster-wide `SCAN` cursor can carry under the current assignment of

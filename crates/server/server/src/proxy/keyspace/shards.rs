@@ -19,7 +19,7 @@ impl ShardWithSlots {
 
     pub fn all(map: ShardMap) -> impl Iterator<Item = ShardWithSlots> {
         map.shards().filter_map(move |id| {
-            let (first, last) = map.slots_of(id)?.into_inner();
+            let (first, last) = map.shard_slots(id)?.into_inner();
             Some(ShardWithSlots { first, last, id })
         })
     }
@@ -34,7 +34,7 @@ impl ShardWithSlots {
 
     /// Returns whether this shard's slots are covered by an entry of `sorted`, either the shard
     /// itself or its parent from before a split.
-    pub fn is_within(&self, sorted: &[ShardWithSlots]) -> bool {
+    pub fn is_covered_by(&self, sorted: &[ShardWithSlots]) -> bool {
         let earlier = &sorted[..sorted.partition_point(|it| it.first <= self.first)];
         earlier.last().is_some_and(|it| self.last <= it.last)
     }
@@ -57,7 +57,7 @@ pub(crate) fn verify_leadership(
     cluster: &ClusterHandle,
     shards: &[ShardWithSlots],
 ) -> Option<(KeyScope, Vec<Term>)> {
-    let map = cluster.shards.slots().map()?;
+    let map = cluster.shards.slots().shard_map()?;
     let known: Vec<ShardWithSlots> = ShardWithSlots::all(map).collect();
     let term = |named: &ShardWithSlots| {
         known.binary_search(named).ok()?;

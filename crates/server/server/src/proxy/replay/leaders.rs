@@ -11,7 +11,7 @@ use aryavarth_resp::{Command, ReplyDecoder, Value};
 use aryavarth_topology::{Database, ShardSlots};
 use tokio::task::JoinSet;
 
-use crate::proxy::{ForwardedRequests, RetryRisk, forward_blocking};
+use crate::proxy::{ForwardedRequests, RetrySafety, forward_blocking};
 use crate::rdb_files::first_error;
 use crate::server::Server;
 
@@ -23,7 +23,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 const LAST_WAIT: Duration = Duration::from_millis(500);
 
 /// The permission of this node to write to all shards. At most one node holds it at a time.
-pub(crate) trait WriteAuthority {
+pub(crate) trait WritePermit {
     /// Checks that this node may write now.
     ///
     /// # Errors
@@ -37,7 +37,7 @@ pub(crate) trait WriteAuthority {
 pub(crate) struct ShardLeaders<'s> {
     server: &'s Arc<Server>,
     pub(super) cluster: &'s ClusterHandle,
-    duty: Box<dyn WriteAuthority + 's>,
+    duty: Box<dyn WritePermit + 's>,
 }
 
 impl<'s> ShardLeaders<'s> {
@@ -45,7 +45,7 @@ impl<'s> ShardLeaders<'s> {
     /// of a sharded cluster.
     pub fn for_server(
         server: &'s Arc<Server>,
-        duty: impl WriteAuthority + 's,
+        duty: impl WritePermit + 's,
     ) -> Option<ShardLeaders<'s>> {
         let cluster = server.cluster.as_deref().filter(|_| server.data.is_sharded())?;
         Some(ShardLeaders { server, cluster, duty: Box::new(duty) })
@@ -57,11 +57,11 @@ impl<'s> ShardLeaders<'s> {
     /// # Errors
     /// Returns the last rejection if this node loses its permission to write, or if no leader
     /// accepts the command within the timeout.
-    pub fn send_to_each(&self, command: &Command, database: Database) -> io::Result<()> {
+    pub fn send_to_each_leader(&self, command: &Command, database: Database) -> io::Result<()> {
         let mut done = Vec::new();
-        let mut deadline = clock::monotonic() + TIMEOUT;
+        let mut deadline = clock::monotonic_now() + TIMEOUT;
         loop {
-            let replies = self.ask_others(command, database, &done, RetryRisk::Twice)?;
+            let replies = self.ask_others(command, database, &done, RetrySafety::Twice)?;
             if replies.is_empty() {
                 return Ok(());
             }
@@ -70,21 +70,21 @@ impl<'s> ShardLeaders<'s> {
                     Some(why) => self.wait_before_retry(deadline, why)?,
                     None => {
                         done.extend(shards);
-                        deadline = clock::monotonic() + TIMEOUT;
+                        deadline = clock::monotonic_now() + TIMEOUT;
                     }
                 }
             }
         }
     }
 
-    /// Sends a read to each leader once, as [`send_to_each`](ShardLeaders::send_to_each) does.
+    /// Sends a read to each leader once, as [`send_to_each_leader`](ShardLeaders::send_to_each_leader) does.
     /// Returns their replies.
     pub fn query_each_leader_once(
         &self,
         command: &Command,
         database: Database,
     ) -> io::Result<Vec<Value>> {
-        let replies = self.ask_others(command, database, &[], RetryRisk::None)?;
+        let replies = self.ask_others(command, database, &[], RetrySafety::None)?;
         Ok(replies.into_iter().map(|(_, reply)| reply).collect())
     }
 
@@ -95,10 +95,10 @@ impl<'s> ShardLeaders<'s> {
         command: &Command,
         database: Database,
         done: &[ShardSlots],
-        harm: RetryRisk,
+        harm: RetrySafety,
     ) -> io::Result<Vec<(Vec<ShardSlots>, Value)>> {
         let view = self.cluster.views.latest_view();
-        let map = self.cluster.shards.slots().map();
+        let map = self.cluster.shards.slots().shard_map();
         let map = map.ok_or_else(|| io::Error::other("the shards are not known yet"))?;
         let mut by_leader: BTreeMap<_, Vec<ShardSlots>> = BTreeMap::new();
         for shard in ShardSlots::all(map).filter(|it| !done.contains(it)) {
@@ -109,7 +109,7 @@ impl<'s> ShardLeaders<'s> {
         }
         let requests = by_leader.values().map(|shards| {
             let request = shards.iter().fold(command.clone(), |it, of| it.arg(of.to_string()));
-            let requests = ForwardedRequests::from_node(database, harm, request.packed());
+            let requests = ForwardedRequests::from_node(database, harm, request.to_resp_bytes());
             forward_blocking(Arc::clone(self.server), shards[0].shard, requests)
         });
         let replies = self.send_concurrently(requests)?;
@@ -121,7 +121,7 @@ impl<'s> ShardLeaders<'s> {
         &self,
         requests: impl Iterator<Item = F>,
     ) -> io::Result<Vec<Value>> {
-        let deadline = clock::monotonic() + TIMEOUT;
+        let deadline = clock::monotonic_now() + TIMEOUT;
         while let Err(why) = self.duty.check() {
             self.wait_before_retry(deadline, why)?;
         }
@@ -141,7 +141,8 @@ impl<'s> ShardLeaders<'s> {
                 aryavarth_base::heap::charge_to_current_thread(bytes.capacity());
                 replies[number] = ReplyDecoder::default().read(&mut &bytes[..])?;
             } else if self.duty.has_ended()
-                && *last_chance.get_or_insert(clock::monotonic() + LAST_WAIT) < clock::monotonic()
+                && *last_chance.get_or_insert(clock::monotonic_now() + LAST_WAIT)
+                    < clock::monotonic_now()
             {
                 return Err(io::Error::other(
                     "this node has stopped waiting for the other leaders",
@@ -155,7 +156,7 @@ impl<'s> ShardLeaders<'s> {
     /// to write has ended.
     pub(super) fn wait_before_retry(&self, deadline: Duration, why: String) -> io::Result<()> {
         std::thread::sleep(RETRY_DELAY);
-        match self.duty.has_ended() || clock::monotonic() >= deadline {
+        match self.duty.has_ended() || clock::monotonic_now() >= deadline {
             true => Err(io::Error::other(why)),
             false => Ok(()),
         }

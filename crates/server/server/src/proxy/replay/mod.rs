@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use aryavarth_topology::Database;
 
-pub(crate) use self::leaders::{ShardLeaders, WriteAuthority};
+pub(crate) use self::leaders::{ShardLeaders, WritePermit};
 use self::shards::ShardedDestination;
 use crate::rdb_files::CommandApplier;
 use crate::server::Server;
@@ -17,15 +17,15 @@ use crate::server::Server;
 ///
 /// # Errors
 /// Fails if the process has too many open files.
-pub(crate) fn applier<'s>(
+pub(crate) fn open_command_applier<'s>(
     server: &'s Arc<Server>,
     database: Database,
-    duty: impl WriteAuthority + 's,
+    duty: impl WritePermit + 's,
 ) -> io::Result<CommandApplier<'s>> {
     match ShardLeaders::for_server(server, duty) {
         Some(leaders) => Ok(CommandApplier::with_destination(ShardedDestination::open(
             server, leaders, database,
         )?)),
-        None => CommandApplier::open_in(&server.workers, database),
+        None => CommandApplier::open_with_database(&server.workers, database),
     }
 }

@@ -17,9 +17,9 @@ use aryavarth_topology::{Database, ShardId, Slot};
 use aryavarth_write_path::EncodedCommands;
 
 use super::leaders::{ShardLeaders, TIMEOUT};
-use crate::proxy::{ForwardedRequests, RetryRisk, forward};
+use crate::proxy::{ForwardedRequests, RetrySafety, forward};
 use crate::rdb_files::{
-    ApplyDestination, LoopbackConnection, RejectedCommand, connect_to_self, first_error,
+    CommandSink, LoopbackConnection, RejectedCommand, connect_to_self, first_error,
 };
 use crate::server::Server;
 
@@ -50,7 +50,7 @@ struct Unit<'b> {
     offset: u64,
 }
 
-impl ApplyDestination for ShardedDestination<'_> {
+impl CommandSink for ShardedDestination<'_> {
     fn send(&mut self, batch: &[u8], offsets: Vec<u64>) -> io::Result<()> {
         let mut units = Vec::new();
         let mut outcome = Ok(());
@@ -99,8 +99,10 @@ impl<'s> ShardedDestination<'s> {
             self.refused.push(RejectedCommand { offset, error });
             return Ok(());
         }
-        let slots =
-            spec.into_iter().flat_map(|it| it.keys(&words)).map(|at| Slot::for_key(&words[at]));
+        let slots = spec
+            .into_iter()
+            .flat_map(|it| it.key_indexes(&words))
+            .map(|at| Slot::for_key(&words[at]));
         let range = slots.fold(None, |range: Option<(Slot, Slot)>, slot| {
             Some(range.map_or((slot, slot), |(low, high)| (low.min(slot), high.max(slot))))
         });
@@ -108,7 +110,7 @@ impl<'s> ShardedDestination<'s> {
             for at in (1..words.len()).step_by(step) {
                 let part =
                     words.iter().skip(at).take(step).fold(cmd(name), |it, word| it.arg(word));
-                let packed = Cow::Owned(part.packed());
+                let packed = Cow::Owned(part.to_resp_bytes());
                 let slot = Slot::for_key(&words[at]);
                 units.push(Unit { packed, database, slots: (slot, slot), offset });
             }
@@ -139,7 +141,7 @@ impl<'s> ShardedDestination<'s> {
             (SpecialCommand::FlushAll | SpecialCommand::FlushDb, None) => {
                 let name = spec.map_or("", |spec| spec.full_name);
                 self.apply(units)?;
-                self.leaders.send_to_each(&cmd(name).arg("SHARDS"), database)?;
+                self.leaders.send_to_each_leader(&cmd(name).arg("SHARDS"), database)?;
             }
             (_, None) => {
                 self.own.send(packed)?;
@@ -153,7 +155,7 @@ impl<'s> ShardedDestination<'s> {
     /// Sends the buffered commands to their leaders, and blocks until each has been applied or
     /// rejected.
     fn apply(&mut self, units: &mut Vec<Unit<'_>>) -> io::Result<()> {
-        let mut deadline = clock::monotonic() + TIMEOUT;
+        let mut deadline = clock::monotonic_now() + TIMEOUT;
         let mut most = MAX_COMMANDS;
         while !units.is_empty() {
             let mut is_done = vec![false; units.len()];
@@ -185,7 +187,7 @@ impl<'s> ShardedDestination<'s> {
                     })
                 }));
                 numbers.iter().for_each(|number| is_done[*number] = true);
-                deadline = clock::monotonic() + TIMEOUT;
+                deadline = clock::monotonic_now() + TIMEOUT;
             }
             let mut is_done = is_done.into_iter();
             units.retain(|_| is_done.next() == Some(false));
@@ -232,10 +234,10 @@ fn number(word: Option<&[u8]>) -> Option<i64> {
 
 /// Builds the requests that apply the selected commands atomically.
 fn transaction(database: Database, numbers: &[usize], units: &[Unit<'_>]) -> ForwardedRequests {
-    let own = |request| ForwardedRequests::from_node(database, RetryRisk::Twice, request);
+    let own = |request| ForwardedRequests::from_node(database, RetrySafety::Twice, request);
     match numbers {
         [only] => own(units[*only].packed.to_vec()),
-        _ => own(cmd("EXEC").packed())
+        _ => own(cmd("EXEC").to_resp_bytes())
             .with_queued_commands(numbers.iter().map(|at| &units[*at].packed)),
     }
 }
@@ -248,7 +250,7 @@ fn transaction(database: Database, numbers: &[usize], units: &[Unit<'_>]) -> For
 fn transient_failure(reply: &Value) -> io::Result<Option<String>> {
     let Value::Error(error) = reply else { return Ok(None) };
     let text = error.to_string();
-    match ErrorKind::of_cause(&text) {
+    match ErrorKind::from_root_cause(&text) {
         ErrorKind::OutcomeUnknown => Err(io::Error::other(text)),
         cause => Ok(TRANSIENT_ERRORS.contains(&cause).then_some(text)),
     }

@@ -23,7 +23,7 @@ pub(crate) fn accept_link(
     let counted = Arc::clone(&replicated.links);
     let link = Arc::<TunnelLink>::default();
     let workers = workers.all().to_vec();
-    let outgoing = pipe::outgoing(Arc::clone(&link));
+    let outgoing = pipe::outgoing_messages(Arc::clone(&link));
     let timing = cluster.timing;
     tasks::spawn_on(&cluster.runtime, async move {
         serve(&link, incoming, &workers, timing).await;

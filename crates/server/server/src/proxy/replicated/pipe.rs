@@ -17,7 +17,7 @@ const HEARTBEAT: Duration = Duration::from_millis(200);
 pub(super) const LINK_TIMEOUT: Timeout = Timeout::from_secs(3);
 
 /// Returns the stream of messages to send to the other node, which ends when the link is closed.
-pub(super) fn outgoing(link: Arc<TunnelLink>) -> MessageStream {
+pub(super) fn outgoing_messages(link: Arc<TunnelLink>) -> MessageStream {
     Box::pin(stream::unfold(link, |link| async move {
         let frames = timeout(HEARTBEAT, link.next_message()).await.unwrap_or(Some(Vec::new()))?;
         Some((Bytes::from(frames), link))

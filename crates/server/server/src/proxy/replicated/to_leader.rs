@@ -52,7 +52,7 @@ struct CarrierContext {
 impl LeaderLink {
     /// Returns the link to `leader`, or `None` if it is not open yet. Starts opening it if
     /// necessary.
-    pub fn link(
+    pub fn get_or_connect(
         &self,
         cluster: &ClusterHandle,
         replicated: &ReplicatedServerState,
@@ -92,7 +92,7 @@ impl Carrier {
             () = self.carry(surroundings) => {}
         }
         wake(&surroundings.workers, self.link.close());
-        surroundings.leadership.shards.route_changes().notify_change();
+        surroundings.leadership.shards.route_change_signal().notify_change();
     }
 
     /// Completes once another node has become the leader and no more replies are expected from the
@@ -106,29 +106,29 @@ impl Carrier {
         while !is_replaced() {
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
-        let until = clock::monotonic() + member.timing().scale(LAST_REPLIES);
+        let until = clock::monotonic_now() + member.timing().scale(LAST_REPLIES);
         let silence = member.timing().scale(SILENCE);
-        let is_awaited = || clock::monotonic() < until.min(*self.last_message.lock() + silence);
+        let is_awaited = || clock::monotonic_now() < until.min(*self.last_message.lock() + silence);
         // Keep new clients off this link, which is about to close. They need a fresh one if the old
         // leader is re-elected.
         self.is_ending.store(true, Ordering::Release);
-        while self.link.expects_bytes() && is_awaited() {
+        while self.link.may_receive_more_data() && is_awaited() {
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
 
     /// Opens the pipe to the leader and processes its messages until the link fails.
     async fn carry(&self, surroundings: &CarrierContext) {
-        let outgoing = pipe::outgoing(Arc::clone(&self.link));
+        let outgoing = pipe::outgoing_messages(Arc::clone(&self.link));
         let opened = surroundings.member.open_pipe(self.leader, outgoing, LINK_TIMEOUT).await;
         let Ok(mut incoming) = opened else { return tokio::time::sleep(RETRY_DELAY).await };
-        *self.last_message.lock() = clock::monotonic();
+        *self.last_message.lock() = clock::monotonic_now();
         self.is_open.store(true, Ordering::Release);
-        surroundings.leadership.shards.route_changes().notify_change();
+        surroundings.leadership.shards.route_change_signal().notify_change();
         while let Some(received) =
             pipe::receive(&self.link, &mut incoming, surroundings.member.timing()).await
         {
-            *self.last_message.lock() = clock::monotonic();
+            *self.last_message.lock() = clock::monotonic_now();
             wake(&surroundings.workers, received.ready);
         }
         tracing::warn!("link to node {} failed: its connections are closed", self.leader);

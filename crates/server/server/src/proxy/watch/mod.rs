@@ -18,24 +18,24 @@ mod parked;
 
 use std::sync::Arc;
 
-use aryavarth_connections::session::watched_keys::{RemoteWatch, WatchTicket};
+use aryavarth_connections::session::watched_keys::{RemoteWatch, RemoteWatchId};
 use aryavarth_node::tasks;
 use aryavarth_resp::Reply;
 use aryavarth_topology::{Database, NodeId, ShardId};
 
-pub(crate) use self::parked::{ParkedWatch, ParkedWatches};
+pub(crate) use self::parked::{SavedWatch, SavedWatches};
 use super::client::{ANSWER_TIMEOUT, forward};
-use super::requests::{CallPrecondition, ForwardedRequests, RetryRisk, encode};
+use super::requests::{CallPrecondition, ForwardedRequests, RetrySafety, encode};
 use crate::server::Server;
 
 /// The reply to a forwarded call that refers to `WATCH` state which this node does not have.
-pub(crate) const LOST: &[u8] = b"-WATCHLOST\r\n";
+pub(crate) const WATCH_LOST_REPLY: &[u8] = b"-WATCHLOST\r\n";
 pub(super) const OK: &[u8] = b"+OK\r\n";
 
 /// The state of a client's existing watch when it sends another `WATCH`.
-pub(crate) enum EarlierWatch {
+pub(crate) enum ExistingWatchState {
     Nothing,
-    Parked(WatchTicket),
+    Parked(RemoteWatchId),
     /// The client has watched keys that the leader is not tracking.
     Lost,
 }
@@ -45,14 +45,14 @@ pub(crate) async fn forward_watch(
     server: Arc<Server>,
     shard: ShardId,
     mut forwarded: ForwardedRequests,
-    (earlier, remote): (EarlierWatch, RemoteWatch),
+    (earlier, remote): (ExistingWatchState, RemoteWatch),
 ) -> Vec<u8> {
     let earlier = match earlier {
-        EarlierWatch::Nothing => None,
-        EarlierWatch::Parked(ticket) => Some(ticket),
-        EarlierWatch::Lost => return OK.to_vec(),
+        ExistingWatchState::Nothing => None,
+        ExistingWatchState::Parked(ticket) => Some(ticket),
+        ExistingWatchState::Lost => return OK.to_vec(),
     };
-    forwarded.harm = RetryRisk::None;
+    forwarded.harm = RetrySafety::None;
     let forwarded =
         forwarded.with_precondition(CallPrecondition::Watches(earlier.map(|ticket| ticket.number)));
     let reply = forward(Arc::clone(&server), shard, forwarded).await;
@@ -60,8 +60,8 @@ pub(crate) async fn forward_watch(
         remote.set(ticket);
         return OK.to_vec();
     }
-    earlier.into_iter().for_each(|ticket| release(&server, ticket));
-    if reply == LOST { OK.to_vec() } else { reply }
+    earlier.into_iter().for_each(|ticket| release_remote_watch(&server, ticket));
+    if reply == WATCH_LOST_REPLY { OK.to_vec() } else { reply }
 }
 
 /// Forwards the transaction of a client that watches keys.
@@ -69,7 +69,7 @@ pub(crate) async fn forward_watched_transaction(
     server: Arc<Server>,
     shard: ShardId,
     forwarded: ForwardedRequests,
-    ticket: Option<WatchTicket>,
+    ticket: Option<RemoteWatchId>,
 ) -> Vec<u8> {
     let mut discarded = Vec::new();
     Reply::new(&mut discarded, forwarded.protocol).null_array();
@@ -77,20 +77,20 @@ pub(crate) async fn forward_watched_transaction(
     let forwarded = forwarded.with_precondition(CallPrecondition::Unchanged(ticket.number));
     let reply = forward(Arc::clone(&server), shard, forwarded).await;
     if reply.starts_with(b"-") {
-        release(&server, ticket);
+        release_remote_watch(&server, ticket);
     }
-    if reply == LOST { discarded } else { reply }
+    if reply == WATCH_LOST_REPLY { discarded } else { reply }
 }
 
 /// Tells another node to discard the `WATCH` state identified by `ticket`, by sending it a call
 /// without requests.
-pub(crate) fn release(server: &Server, ticket: WatchTicket) {
+pub(crate) fn release_remote_watch(server: &Server, ticket: RemoteWatchId) {
     let Some(cluster) = server.cluster.as_deref() else { return };
     let Some(member) = cluster.member().cloned() else { return };
     if ticket.node == member.id() {
         return drop(server.parked_watches.take(ticket.number));
     }
-    let empty = ForwardedRequests::from_node(Database::FIRST, RetryRisk::None, Vec::new());
+    let empty = ForwardedRequests::from_node(Database::FIRST, RetrySafety::None, Vec::new());
     let body = encode(&empty.with_precondition(CallPrecondition::Unchanged(ticket.number)));
     tasks::spawn_on(&cluster.runtime, async move {
         // If the release fails, the watch eventually expires on its own.
@@ -100,12 +100,12 @@ pub(crate) fn release(server: &Server, ticket: WatchTicket) {
 
 /// Encodes the reply to a successful forwarded `WATCH`. It contains `ticket`, with which the
 /// forwarding node can later refer to the watch.
-pub(super) fn ticket_reply(ticket: WatchTicket) -> Vec<u8> {
+pub(super) fn encode_watch_reply(ticket: RemoteWatchId) -> Vec<u8> {
     format!("+{} {}\r\n", ticket.node.0, ticket.number).into_bytes()
 }
 
-fn parse_ticket(reply: &[u8]) -> Option<WatchTicket> {
+fn parse_ticket(reply: &[u8]) -> Option<RemoteWatchId> {
     let line = str::from_utf8(reply).ok()?.strip_prefix('+')?.trim_end();
     let (node, number) = line.split_once(' ')?;
-    Some(WatchTicket { node: NodeId(node.parse().ok()?), number: number.parse().ok()? })
+    Some(RemoteWatchId { node: NodeId(node.parse().ok()?), number: number.parse().ok()? })
 }

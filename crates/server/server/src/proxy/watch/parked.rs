@@ -7,7 +7,7 @@ use std::time::Duration;
 use aryavarth_base::clock;
 use aryavarth_connections::session::Session;
 use aryavarth_connections::session::watched_keys::WatchedKeys;
-use aryavarth_keyspace::memory::HeldMemory;
+use aryavarth_keyspace::memory::OwnedMemoryCharge;
 use aryavarth_keyspace::random::random;
 use aryavarth_write_path::WatchFlag;
 use parking_lot::Mutex;
@@ -21,47 +21,48 @@ const LIFETIME: Duration = Duration::from_secs(600);
 const EXPIRED_AT_ONCE: usize = 256;
 
 #[derive(Default)]
-pub(crate) struct ParkedWatches {
+pub(crate) struct SavedWatches {
     last_number: Mutex<Option<u64>>,
     /// The watches kept for clients of other nodes, keyed by ID. IDs increase, so the oldest watch
     /// comes first.
-    watches: Mutex<BTreeMap<u64, ParkedWatch>>,
+    watches: Mutex<BTreeMap<u64, SavedWatch>>,
 }
 
 /// A watch kept for a client of another node. Its keys remain watched until it is dropped or
 /// resumed.
-pub(crate) struct ParkedWatch {
+pub(crate) struct SavedWatch {
     server: Weak<Server>,
     since: Duration,
-    watch: Option<((WatchedKeys, WatchFlag), HeldMemory)>,
+    watch: Option<((WatchedKeys, WatchFlag), OwnedMemoryCharge)>,
 }
 
-impl ParkedWatches {
+impl SavedWatches {
     /// Allocates an ID for a new watch. The sequence starts at a random value, so that IDs issued
     /// by other processes do not match.
-    pub fn issue_ticket_number(&self) -> u64 {
+    pub fn next_watch_id(&self) -> u64 {
         let mut last = self.last_number.lock();
         let number = last.unwrap_or_else(|| random() >> 1) + 1;
         *last.insert(number)
     }
 
     /// Keeps the watch of a session that has answered a forwarded `WATCH`.
-    pub fn park(server: &Arc<Server>, session: &mut Session) {
-        let Some(number) = session.watched_keys().parking_id() else { return };
-        let memory = server.data.client_memory().hold(session.watched_keys().memory_usage());
-        let parked = ParkedWatch {
+    pub fn save_session_watch(server: &Arc<Server>, session: &mut Session) {
+        let Some(number) = session.watched_keys().saved_watch_id() else { return };
+        let memory =
+            server.data.client_memory().charge_owned(session.watched_keys().memory_usage());
+        let parked = SavedWatch {
             server: Arc::downgrade(server),
-            since: clock::monotonic(),
-            watch: Some((session.take_watched(), memory)),
+            since: clock::monotonic_now(),
+            watch: Some((session.take_watched_keys(), memory)),
         };
         server.parked_watches.watches.lock().insert(number, parked);
     }
 
-    pub fn take(&self, number: u64) -> Option<ParkedWatch> {
+    pub fn take(&self, number: u64) -> Option<SavedWatch> {
         self.watches.lock().remove(&number)
     }
 
-    pub fn expire(&self, now: Duration) {
+    pub fn remove_expired(&self, now: Duration) {
         let mut watches = self.watches.lock();
         for _ in 0..EXPIRED_AT_ONCE {
             match watches.first_entry() {
@@ -72,7 +73,7 @@ impl ParkedWatches {
     }
 }
 
-impl ParkedWatch {
+impl SavedWatch {
     /// Gives the watch to a new session.
     pub fn resume(mut self, session: &mut Session) {
         if let Some((watch, _)) = self.watch.take() {
@@ -81,7 +82,7 @@ impl ParkedWatch {
     }
 }
 
-impl Drop for ParkedWatch {
+impl Drop for SavedWatch {
     fn drop(&mut self) {
         let Some((watch, memory)) = self.watch.take() else { return };
         let Some(server) = self.server.upgrade() else { return };

@@ -61,20 +61,20 @@ pub(crate) enum ReplicaSyncRequest {
 ///
 /// # Errors
 /// Fails if there are too many replicas or a thread cannot be spawned.
-pub(crate) fn serve(
+pub(crate) fn serve_replica(
     server: &Arc<Server>,
     client: &Arc<Client>,
     (mut announced, host): (ReplconfOptions, Option<Box<str>>),
     request: ReplicaSyncRequest,
 ) -> io::Result<ChunkReceiver> {
-    upkeep::start(server)?;
+    upkeep::start_maintenance_thread(server)?;
     let mut progress = ReplicaProgress::new(Arc::clone(client), announced.port, announced.format);
     progress.host = host;
     // Only replicas that use `PSYNC` send acknowledgements. A `SYNC` replica therefore cannot be
     // sent a snapshot with an EOF marker, after which the server waits for `REPLCONF ACK`.
     progress.acknowledges = matches!(request, ReplicaSyncRequest::After { .. });
     announced.finds_end &= progress.acknowledges;
-    if !server.primary.feed.admit(progress) {
+    if !server.primary.feed.try_add_replica(progress) {
         return Err(io::Error::other("too many replicas follow this server"));
     }
     let started = start_transfer(server, client, move |server, client, mut to| {
@@ -82,11 +82,11 @@ pub(crate) fn serve(
         server.primary.feed.remove(client.id());
         if let Err(error) = outcome {
             tracing::warn!(replica = client.origin().peer_address(), %error, "replica disconnected");
-            server.workers.kill(client);
+            server.workers.kill_client(client);
         }
     });
     started
-        .inspect(|_| client.become_replica())
+        .inspect(|_| client.mark_as_replica())
         .inspect_err(|_| server.primary.feed.remove(client.id()))
 }
 
@@ -107,7 +107,7 @@ fn send(
     };
     server.primary.feed.set_term(term);
     let syncs = &server.primary.syncs;
-    match resume::resume(server, client, (announced, &request), to)? {
+    match resume::try_partial_resync(server, client, (announced, &request), to)? {
         Some(offset) => {
             syncs.resumed.fetch_add(1, Ordering::Relaxed);
             tracing::info!(replica, offset, "replica resumed from its offset");
@@ -132,14 +132,14 @@ fn send(
     to.flush()?;
     let mut scanner = modules::FeatureScanner::default();
     loop {
-        let is_last = server.data.shutdown().is_closing();
+        let is_last = server.data.shutdown_signal().is_closing();
         let piece = server.primary.feed.read(client.id(), TICK).map_err(io::Error::other)?;
         // Check the term after reading. If it has changed, the replica would be missing another
         // leader's writes that precede this chunk.
         check_term()?;
         let offered =
             modules::ReplicaFeatures::for_replica(&server.data.config().snapshot(), announced);
-        if let Some(why) = scanner.scan(&piece).incompatibility(offered) {
+        if let Some(why) = scanner.scan(&piece).incompatibility_reason(offered) {
             // The replica must not resume. It learns the reason when it asks for a snapshot.
             server.primary.feed.restart(why);
             return Err(io::Error::other(why));
@@ -164,7 +164,7 @@ fn begin(server: &Server, client: &Client) -> io::Result<(Dump, ReplicationPosit
     let (dump, position) = Dump::begin(server, server.data.queue_ids(), || {
         let position =
             server.primary.feed.begin_full_sync(client.id(), server.replica.ledger.position());
-        server.notifier.update_write_observation();
+        server.notifier.refresh_write_observer();
         position
     })?;
     let unready = || io::Error::other("a command of the source is applied in part");

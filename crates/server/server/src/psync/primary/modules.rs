@@ -14,7 +14,7 @@ use aryavarth_types::{integer, rdb};
 /// Number of leading bytes that the scanner keeps from each argument or header line.
 const KEPT: usize = 32;
 /// Index of the payload argument in a `RESTORE` command.
-pub(super) const PAYLOAD: usize = 3;
+pub(super) const RESTORE_PAYLOAD_INDEX: usize = 3;
 
 /// Returns whether a replica may be sent module-type values. They are always allowed in a snapshot
 /// file, because a Redis without the module refuses to load it.
@@ -45,7 +45,7 @@ impl ReplicaFeatures {
 
     /// Returns why a replica that supports `offered` must not receive data with these features, or
     /// `None` if it may.
-    pub fn incompatibility(self, offered: ReplicaFeatures) -> Option<&'static str> {
+    pub fn incompatibility_reason(self, offered: ReplicaFeatures) -> Option<&'static str> {
         if self.modules && !offered.modules {
             return Some("a replica may lack a module: see `replicas-have-modules`");
         }
@@ -106,9 +106,9 @@ impl FeatureScanner {
             self.is_restore = self.start == b"RESTORE\r\n";
             found.modules |= self.start.contains(&b'.');
             found.producers |= requires_producer_support(self.start.trim_ascii_end());
-        } else if self.place == PAYLOAD && self.is_restore {
+        } else if self.place == RESTORE_PAYLOAD_INDEX && self.is_restore {
             found.modules |= rdb::is_module_payload(&self.start);
-            found.producers |= rdb::has_producers(&self.start);
+            found.producers |= rdb::has_idempotent_producers(&self.start);
         }
         self.place += 1;
         self.start.clear();
@@ -125,7 +125,7 @@ pub(super) struct FeatureCheckingWriter<W> {
 
 impl<W: Write> Write for FeatureCheckingWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if let Some(why) = self.scanner.scan(bytes).incompatibility(self.offered) {
+        if let Some(why) = self.scanner.scan(bytes).incompatibility_reason(self.offered) {
             return Err(io::Error::other(why));
         }
         self.to.write_all(bytes).map(|()| bytes.len())
@@ -147,7 +147,7 @@ mod tests {
         let others =
             ["SET a.b *1\r\n$3\r\nA.B\r\n", "RPUSH RESTORE  \x07", "RESTORE \x07 0 \x01\x07"];
         for (last, expected) in [("PING", false), ("A.ADD k", true), ("RESTORE k 0 \x07x", true)] {
-            let pack = |line: &str| line.split(' ').collect::<Command>().packed();
+            let pack = |line: &str| line.split(' ').collect::<Command>().to_resp_bytes();
             let stream = [others.map(pack).concat(), pack(last)].concat();
             for length in 1..=stream.len() {
                 let mut scanner = FeatureScanner::default();

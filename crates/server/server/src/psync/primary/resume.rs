@@ -9,7 +9,7 @@ use aryavarth_keyspace::bookkeeping::BookkeepingBatch;
 use aryavarth_keyspace::error::{CommandResult, LEADERSHIP_LOST};
 use aryavarth_resp::cmd;
 use aryavarth_settings::ReplicaFormat;
-use aryavarth_write_path::{BatchNote, ReplicaSignal};
+use aryavarth_write_path::{BatchAnnotation, ReplicaSignal};
 
 use super::ReplicaSyncRequest;
 use super::feed::ReplicaPhase;
@@ -20,7 +20,7 @@ use crate::server::Server;
 
 /// Tries to resume a replica by replying `+CONTINUE` and sending any missing changes that precede
 /// the backlog. Returns the replica's offset, or `None` if it needs a snapshot.
-pub(super) fn resume(
+pub(super) fn try_partial_resync(
     server: &Server,
     client: &Client,
     (announced, request): (ReplconfOptions, &ReplicaSyncRequest),
@@ -30,13 +30,13 @@ pub(super) fn resume(
     let &ReplicaSyncRequest::After { ref id, offset: Some(offset) } = request else {
         return join_stream(server).map(|()| None);
     };
-    if let Some(new_id) = feed.resume(client.id(), id, offset) {
+    if let Some(new_id) = feed.try_partial_resync(client.id(), id, offset) {
         write!(to, "+CONTINUE {new_id}\r\n")?;
         return Ok(Some(offset));
     }
     join_stream(server)?;
     let Some((stream, (new_id, end))) =
-        server.data.change_stream().zip(feed.retain_for_replica(client.id()))
+        server.data.change_stream().zip(feed.retain_backlog_for_replica(client.id()))
     else {
         return Ok(None);
     };
@@ -71,16 +71,16 @@ pub(super) fn resume(
 fn join_stream(server: &Server) -> io::Result<()> {
     let data = &*server.data;
     let feed = &server.primary.feed;
-    let Some(stream) = data.change_stream().filter(|_| feed.may_join_change_stream()) else {
+    let Some(stream) = data.change_stream().filter(|_| feed.can_attach_to_change_stream()) else {
         return Ok(());
     };
     let join = || -> CommandResult {
         // Check again under the lock, because another replica may have attached the feed first.
-        if !feed.may_join_change_stream() {
+        if !feed.can_attach_to_change_stream() {
             return Ok(());
         }
         let kind = ReplicaSignal::Start { offset: feed.status().offset };
-        let notes = vec![BatchNote::Signal { kind, commands: cmd("PING").packed() }];
+        let notes = vec![BatchAnnotation::Signal { kind, commands: cmd("PING").to_resp_bytes() }];
         let state = feed.lock_queue(data).ok_or(LEADERSHIP_LOST)?;
         if let Err(error) = BookkeepingBatch::propose(&server.data, state, |state| {
             state.propose_change_stream_head(notes)
@@ -90,8 +90,8 @@ fn join_stream(server: &Server) -> io::Result<()> {
             tracing::warn!(%error, "failed to store replication offsets");
             return feed.lock_queue(data).map(drop).ok_or(LEADERSHIP_LOST);
         }
-        if let Some(cursor) = stream.cursor()? {
-            feed.join_change_stream(cursor);
+        if let Some(cursor) = stream.replication_cursor()? {
+            feed.attach_to_change_stream(cursor);
             server.catalog.republish_to_feed(&server.data, &server.primary);
         }
         Ok(())

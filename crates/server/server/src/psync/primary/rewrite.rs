@@ -37,7 +37,7 @@ const APPEND_INTERVAL: Duration = Duration::from_millis(10);
 const MESSAGES: [&str; 4] = ["PING", "PUBLISH", "SPUBLISH", "REPLCONF"];
 
 #[derive(Default)]
-pub(crate) struct AofRewrites {
+pub(crate) struct AofRewriteState {
     status: Mutex<RewriteStatus>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
@@ -57,11 +57,11 @@ pub(crate) struct RewriteStatus {
 impl RewriteStatus {
     /// Returns for how many seconds the current rewrite has been running, if there is one.
     pub fn elapsed_seconds(&self) -> Option<u64> {
-        self.is_under_way.then(|| clock::monotonic().saturating_sub(self.began).as_secs())
+        self.is_under_way.then(|| clock::monotonic_now().saturating_sub(self.began).as_secs())
     }
 }
 
-impl AofRewrites {
+impl AofRewriteState {
     pub fn status(&self) -> RewriteStatus {
         *self.status.lock()
     }
@@ -80,18 +80,18 @@ impl AofRewrites {
 /// # Errors
 /// Fails if a rewrite is already in progress, or if this server cannot write append-only files.
 pub(crate) fn start(server: &Arc<Server>) -> CommandResult {
-    if server.cluster.is_some() || !server.checkpoints.writes_files() {
+    if server.cluster.is_some() || !server.checkpoints.is_file_saving_enabled() {
         return Err(CommandError::text(
             "ERR this server writes no append-only files while it runs: use `aryavarth backup`",
         ));
     }
-    if server.transience.is_active() {
+    if server.transience.is_transient() {
         return Err(CommandError::text(
             "ERR this server keeps nothing: use SAVE, or CONFIG SET appendonly yes",
         ));
     }
     if appends(server) {
-        upkeep::start(server).map_err(CommandError::from_reason)?;
+        upkeep::start_maintenance_thread(server).map_err(CommandError::from_reason)?;
     }
     let rewrites = &server.primary.rewrites;
     let mut status = rewrites.status.lock();
@@ -100,7 +100,7 @@ pub(crate) fn start(server: &Arc<Server>) -> CommandResult {
             "ERR Background append only file rewriting already in progress",
         ));
     }
-    status.began = clock::monotonic();
+    status.began = clock::monotonic_now();
     drop(status);
     let mut thread = rewrites.thread.lock();
     let own = Arc::clone(server);
@@ -135,24 +135,24 @@ fn run(server: &Server) {
     // Wait for any load to finish, because it may be reading the files that are about to be
     // replaced.
     while server.loading.is_active() {
-        if server.data.shutdown().is_requested_within(TICK) {
+        if server.data.shutdown_signal().wait_timeout(TICK) {
             return;
         }
     }
-    let began = clock::monotonic();
+    let began = clock::monotonic_now();
     let rewrites = &server.primary.rewrites;
     let end = |status: &mut RewriteStatus, outcome: Result<(), &io::Error>| {
         if let Err(error) = outcome {
             tracing::warn!(%error, "failed to write the append-only files");
         }
-        let seconds = Some(clock::monotonic().saturating_sub(began).as_secs());
+        let seconds = Some(clock::monotonic_now().saturating_sub(began).as_secs());
         let has_failed = outcome.is_err();
         let count = status.count + 1;
         *status = RewriteStatus { is_under_way: false, began, has_failed, count, seconds };
     };
     if !appends(server) {
         let outcome = rewrite(server);
-        if outcome.is_err() && own_files::maintains_aof(&server.config.snapshot()) {
+        if outcome.is_err() && own_files::is_aof_maintained(&server.config.snapshot()) {
             mark_outdated(server);
         }
         // Check the setting again under the lock, because a concurrent `CONFIG SET appendonly yes`
@@ -180,7 +180,7 @@ fn rewrite(server: &Server) -> io::Result<()> {
     let config = server.config.snapshot();
     let (renewal, _) = AppendOnlyFiles::from_config(&config).begin_rewrite()?;
     let (dump, ()) = Dump::begin(server, server.data.queue_ids(), || ())?;
-    write_file(&config, dump, renewal.base(), || check_running(&server.data))?;
+    write_file(&config, dump, renewal.base_file_path(), || check_running(&server.data))?;
     renewal.finish().map(drop)
 }
 
@@ -194,14 +194,14 @@ fn rewrite_with_feed(server: &Server) -> io::Result<(IncrementalAof, u64)> {
     let (renewal, later) = files.begin_rewrite()?;
     let (dump, ()) = Dump::begin(server, server.data.queue_ids(), || {
         server.primary.feed.start_capture(server.replica.ledger.position());
-        server.notifier.update_write_observation();
+        server.notifier.refresh_write_observer();
     })?;
     let later = RefCell::new(later);
-    let appended_at = Cell::new(clock::monotonic());
-    write_file(&config, dump, renewal.base(), || {
-        if clock::monotonic().saturating_sub(appended_at.get()) >= APPEND_INTERVAL {
+    let appended_at = Cell::new(clock::monotonic_now());
+    write_file(&config, dump, renewal.base_file_path(), || {
+        if clock::monotonic_now().saturating_sub(appended_at.get()) >= APPEND_INTERVAL {
             append(server, &mut later.borrow_mut(), Duration::ZERO)?;
-            appended_at.set(clock::monotonic());
+            appended_at.set(clock::monotonic_now());
         }
         check_running(&server.data)
     })?;
@@ -217,14 +217,14 @@ fn rewrite_with_feed(server: &Server) -> io::Result<(IncrementalAof, u64)> {
 fn follow(server: &Server, later: &mut IncrementalAof, length: u64) -> io::Error {
     let limit = later.length() + length;
     let mut synced = 0;
-    let mut synced_at = clock::monotonic();
+    let mut synced_at = clock::monotonic_now();
     let mut step = || {
         append(server, later, TICK)?;
         check_running(&server.data)?;
         check_format(server)?;
-        if later.length() > synced && clock::monotonic() >= synced_at + SYNC_INTERVAL {
+        if later.length() > synced && clock::monotonic_now() >= synced_at + SYNC_INTERVAL {
             later.sync()?;
-            (synced, synced_at) = (later.length(), clock::monotonic());
+            (synced, synced_at) = (later.length(), clock::monotonic_now());
         }
         let why = match later.length() {
             length if length > limit => "too much was written since the rewrite",

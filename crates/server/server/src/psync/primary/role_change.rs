@@ -20,7 +20,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use aryavarth::Snapshot;
 use aryavarth_connections::notify::expired_keys;
 
-use super::feed::Resumption;
+use super::feed::ResumeMode;
 use super::upkeep;
 use crate::psync::position::{OffsetAccuracy, ReplicationPosition};
 use crate::server::Server;
@@ -50,9 +50,10 @@ pub(crate) struct PendingPromotion {
 /// called before clients are served.
 pub(crate) fn resume_stored_history(server: &Server) -> Option<PendingPromotion> {
     let inheritance = ReplicationPosition::read_stored(&server.data).map(|position| {
-        let cursor = server.data.change_stream().and_then(|stream| stream.cursor().ok()?);
+        let cursor =
+            server.data.change_stream().and_then(|stream| stream.replication_cursor().ok()?);
         match cursor.is_some_and(|cursor| cursor.id[..] == *position.id.as_bytes()) {
-            true => inherit_by(server, &position, Resumption::FromChangeStream),
+            true => inherit_by(server, &position, ResumeMode::FromChangeStream),
             false => continue_source_history(server, &position),
         }
     });
@@ -66,20 +67,20 @@ pub(crate) fn continue_source_history(
     server: &Server,
     position: &ReplicationPosition,
 ) -> PendingPromotion {
-    inherit_by(server, position, Resumption::FromBacklog)
+    inherit_by(server, position, ResumeMode::FromBacklog)
 }
 
 fn inherit_by(
     server: &Server,
     position: &ReplicationPosition,
-    resumption: Resumption,
+    resumption: ResumeMode,
 ) -> PendingPromotion {
     if position.fit != OffsetAccuracy::Exact {
         return abandon_source_history(server, position);
     }
     server.primary.feed.continue_as_primary(position, resumption);
-    server.notifier.update_write_observation();
-    let keys = server.data.may_expire().then(|| server.data.snapshot().ok()).flatten();
+    server.notifier.refresh_write_observer();
+    let keys = server.data.may_have_expiring_keys().then(|| server.data.snapshot().ok()).flatten();
     server.primary.succession.searches.fetch_add(usize::from(keys.is_some()), Ordering::AcqRel);
     PendingPromotion { keys }
 }
@@ -107,7 +108,11 @@ impl PendingPromotion {
         if let Some(keys) = self.keys {
             server.jobs.run_in_background(Box::new(move |server| find_expired(server, &keys)));
         }
-        if server.primary.feed.is_enabled() { upkeep::start(server) } else { Ok(()) }
+        if server.primary.feed.is_enabled() {
+            upkeep::start_maintenance_thread(server)
+        } else {
+            Ok(())
+        }
     }
 }
 
@@ -117,7 +122,7 @@ fn find_expired(server: &Server, before: &Snapshot) {
         // If the scan stops on an error, a Redis replica still hides the remaining expired keys but
         // does not free their memory.
         for key in before.iter(keyspace).keys().map_while(Result::ok) {
-            if server.data.shutdown().is_closing() {
+            if server.data.shutdown_signal().is_closing() {
                 return;
             }
             if keyspace.contains(&key).is_ok_and(|exists| !exists) {
@@ -130,7 +135,7 @@ fn find_expired(server: &Server, before: &Snapshot) {
 
 /// Stops the expiry clock and returns the final position of a primary whose clients can no longer
 /// write.
-pub(crate) fn last_position(server: &Server) -> Option<ReplicationPosition> {
+pub(crate) fn freeze_final_position(server: &Server) -> Option<ReplicationPosition> {
     let Server { data, notifier, primary, .. } = server;
     if server.cluster.is_some()
         || !primary.feed.is_enabled()
@@ -138,8 +143,8 @@ pub(crate) fn last_position(server: &Server) -> Option<ReplicationPosition> {
     {
         return None;
     }
-    data.expiry_clock().set_hold(Some(data.now()));
-    while notifier.publish_expired() {}
+    data.expiry_clock().set_pause_time(Some(data.now()));
+    while notifier.publish_expiry_events() {}
     while expired_keys::propagate_expirations(data, notifier) {}
     data.await_earlier_writes(data.queue_ids()).ok()?;
     primary.feed.position()
@@ -147,11 +152,11 @@ pub(crate) fn last_position(server: &Server) -> Option<ReplicationPosition> {
 
 /// Persists a primary's replication position. Must be called after the last client write.
 pub(crate) fn store_final_position(server: &Server) {
-    if server.replica.refuses_writes() {
+    if server.replica.is_read_only() {
         return;
     }
-    let Some(position) = last_position(server) else { return };
-    let stored = server.data.open_bookkeeping().map_err(Into::into);
+    let Some(position) = freeze_final_position(server) else { return };
+    let stored = server.data.open_bookkeeping_keyspace().map_err(Into::into);
     if let Err(error) = stored.and_then(|()| server.data.commit_bookkeeping(position.to_batch())) {
         tracing::warn!(%error, "failed to store the replication offset: replicas will need a snapshot after the restart");
     }

@@ -35,7 +35,7 @@ struct Progress {
 
 /// Proof that the wait for replicas has finished. Writes stay paused until the server shuts down or
 /// the caller [aborts](abort).
-pub(crate) struct PausedForShutdown {
+pub(crate) struct ShutdownPauseToken {
     deadline: Duration,
     /// The abort count when this wait began, used to detect a later `SHUTDOWN ABORT`.
     number: u64,
@@ -44,7 +44,7 @@ pub(crate) struct PausedForShutdown {
 impl ShutdownWait {
     /// Returns how much longer the shutdown will wait for replicas, or `None` if no wait has begun.
     pub fn remaining_wait(&self) -> Option<Duration> {
-        self.0.lock().deadline.map(|deadline| deadline.saturating_sub(clock::monotonic()))
+        self.0.lock().deadline.map(|deadline| deadline.saturating_sub(clock::monotonic_now()))
     }
 
     /// Returns the number of shutdowns that have been aborted.
@@ -55,7 +55,7 @@ impl ShutdownWait {
 
 /// Returns whether a shutdown must wait for replicas. Cluster nodes hand their clients over
 /// instead.
-pub(crate) fn is_needed(server: &Server) -> bool {
+pub(crate) fn must_wait_for_replicas(server: &Server) -> bool {
     server.cluster.is_none()
         && !server.config.snapshot().shutdown_timeout.duration().is_zero()
         && server.primary.feed.status().replicas.iter().any(|replica| replica.acknowledges)
@@ -66,18 +66,18 @@ pub(crate) fn is_needed(server: &Server) -> bool {
 ///
 /// # Errors
 /// Fails if `SHUTDOWN ABORT` cancels the wait.
-pub(crate) fn wait(server: &Server) -> Result<PausedForShutdown, CommandError> {
+pub(crate) fn wait_for_replicas(server: &Server) -> Result<ShutdownPauseToken, CommandError> {
     let timeout = server.config.snapshot().shutdown_timeout.duration();
     let mut progress = server.primary.farewell.0.lock();
-    let deadline = *progress.deadline.get_or_insert(clock::monotonic() + timeout);
-    let paused = PausedForShutdown { deadline, number: progress.aborted };
-    server.clients.pause().begin_for_shutdown();
+    let deadline = *progress.deadline.get_or_insert(clock::monotonic_now() + timeout);
+    let paused = ShutdownPauseToken { deadline, number: progress.aborted };
+    server.clients.pause_state().begin_shutdown_pause();
     drop(progress);
     tracing::info!(seconds = timeout.as_secs(), "stopping: writes paused, waiting for replicas");
     // Wait for pending commits before listing the jobs that write, because a command that holds the
     // write queue's lock may be about to start such a job.
     paused.await_commits(server)?;
-    let writers = server.jobs.writing_jobs();
+    let writers = server.jobs.pending_write_jobs();
     paused.until(server, || writers.all_finished())?;
     paused.await_commits(server)?;
     paused.await_replicas(server)?;
@@ -92,12 +92,12 @@ pub(crate) fn abort(server: &Server) -> bool {
         return false;
     }
     progress.aborted += 1;
-    server.clients.pause().end_for_shutdown();
+    server.clients.pause_state().end_shutdown_pause();
     tracing::warn!("shutdown aborted: accepting writes again");
     true
 }
 
-impl PausedForShutdown {
+impl ShutdownPauseToken {
     /// Closes the feed so that the replicas can resume after a restart. The server must shut down
     /// afterwards.
     ///
@@ -118,12 +118,12 @@ impl PausedForShutdown {
         }
         feed.close();
         // Computing the final position also adds deletions for the last expired keys to the feed.
-        role_change::last_position(server);
+        role_change::freeze_final_position(server);
         self.await_replicas(server)
     }
 
     fn await_commits(&self, server: &Server) -> Result<(), CommandError> {
-        server.data.propose_all();
+        server.data.propose_all_open_batches();
         let queue_ids = || server.data.queue_ids();
         self.until(server, || queue_ids().all(|queue_id| server.data.is_queue_idle(queue_id)))
     }
@@ -142,8 +142,8 @@ impl PausedForShutdown {
     fn until(&self, server: &Server, is_done: impl Fn() -> bool) -> Result<(), CommandError> {
         while server.primary.farewell.abort_count() == self.number {
             if is_done()
-                || clock::monotonic() >= self.deadline
-                || server.data.shutdown().is_requested_within(POLL_INTERVAL)
+                || clock::monotonic_now() >= self.deadline
+                || server.data.shutdown_signal().wait_timeout(POLL_INTERVAL)
             {
                 return Ok(());
             }

@@ -76,7 +76,7 @@ pub(super) fn choose_format(
 fn refuse(data: &Data, text: String, to: &mut ClientChunkWriter<'_>) -> io::Result<Format> {
     write!(to, "-ERR {text}\r\n")?;
     to.flush()?;
-    data.shutdown().is_requested_within(REFUSAL_DELAY);
+    data.shutdown_signal().wait_timeout(REFUSAL_DELAY);
     Err(io::Error::other(text))
 }
 
@@ -119,11 +119,11 @@ pub(super) struct KeepAliveByteCounter<'r, W> {
 
 impl<'r, W: Write> KeepAliveByteCounter<'r, W> {
     pub fn new(replica: &'r mut W) -> Self {
-        KeepAliveByteCounter { bytes: 0, replica, last_beat: clock::monotonic() }
+        KeepAliveByteCounter { bytes: 0, replica, last_beat: clock::monotonic_now() }
     }
 
     fn beat(&mut self) -> io::Result<()> {
-        let now = clock::monotonic();
+        let now = clock::monotonic_now();
         if now.saturating_sub(self.last_beat) >= HEARTBEAT {
             self.last_beat = now;
             self.replica.write_all(b"\n")?;

@@ -7,7 +7,7 @@ use std::thread::JoinHandle;
 use parking_lot::Mutex;
 
 use super::feed::ReplicationFeed;
-use super::rewrite::AofRewrites;
+use super::rewrite::AofRewriteState;
 use super::role_change::RoleChangeState;
 use super::shutdown_wait::ShutdownWait;
 
@@ -19,7 +19,7 @@ pub(crate) struct Primary {
     /// Counts the snapshots being sent to clients. Each transfer holds a clone of this `Arc`.
     pub transfers: Arc<()>,
     pub syncs: ResyncCounters,
-    pub rewrites: AofRewrites,
+    pub rewrites: AofRewriteState,
     pub succession: RoleChangeState,
     pub farewell: ShutdownWait,
 }
@@ -49,7 +49,7 @@ impl Primary {
             upkeep: Mutex::default(),
             transfers: Arc::default(),
             syncs: ResyncCounters::default(),
-            rewrites: AofRewrites::default(),
+            rewrites: AofRewriteState::default(),
             succession: RoleChangeState::default(),
             farewell: ShutdownWait::default(),
         }

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use aryavarth_base::clock;
-use aryavarth_connections::net::{JobDone, WorkerMessage};
+use aryavarth_connections::net::{JobCompletion, WorkerMessage};
 use aryavarth_connections::notify::expired_keys;
 use aryavarth_keyspace::Data;
 use aryavarth_keyspace::bookkeeping::BookkeepingBatch;
@@ -16,14 +16,14 @@ use aryavarth_resp::cmd;
 use aryavarth_write_path::BatchId;
 
 use super::{TICK, led_term};
-use crate::psync::primary::feed::{PendingWait, ReplicationFeed};
+use crate::psync::primary::feed::{PendingWaitCommand, ReplicationFeed};
 use crate::server::Server;
 
 /// Polling interval for events that send no notification, namely commits and further expired keys.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Starts the maintenance thread if it is not already running.
-pub(crate) fn start(server: &Arc<Server>) -> io::Result<()> {
+pub(crate) fn start_maintenance_thread(server: &Arc<Server>) -> io::Result<()> {
     let mut thread = server.primary.upkeep.lock();
     if thread.is_none() {
         let server = Arc::clone(server);
@@ -34,17 +34,17 @@ pub(crate) fn start(server: &Arc<Server>) -> io::Result<()> {
 }
 
 fn run(server: &Server) {
-    let now = clock::monotonic();
+    let now = clock::monotonic_now();
     let mut checks = Checks { last_check: now, last_ping: now, charged: 0 };
     let mut waits = Vec::new();
     let mut timeout = TICK;
-    while !server.data.shutdown().is_closing() {
+    while !server.data.shutdown_signal().is_closing() {
         waits.extend(server.primary.feed.wait_for_activity(timeout));
         answer_waits(server, &mut waits);
         checks.run_if_due(server);
         store_messages(&server.data, &server.primary.feed);
         let has_more = expired_keys::propagate_expirations(&server.data, &server.notifier);
-        let now = clock::monotonic();
+        let now = clock::monotonic_now();
         let pauses = waits.iter().map(|wait| match wait.offset {
             None => POLL_INTERVAL,
             Some(_) => wait.until.map_or(TICK, |until| until.saturating_sub(now)),
@@ -74,9 +74,9 @@ fn store_messages(data: &Data, feed: &ReplicationFeed) {
 }
 
 /// Replies to the `WAIT` commands that have completed, and removes them from `waits`.
-fn answer_waits(server: &Server, waits: &mut Vec<PendingWait>) {
+fn answer_waits(server: &Server, waits: &mut Vec<PendingWaitCommand>) {
     let is_complete = |batch: &BatchId| server.data.is_complete(*batch);
-    let now = clock::monotonic();
+    let now = clock::monotonic_now();
     let mut must_ask = false;
     waits.retain_mut(|wait| {
         let is_new = wait.offset.is_none() && wait.written.iter().all(is_complete);
@@ -85,17 +85,18 @@ fn answer_waits(server: &Server, waits: &mut Vec<PendingWait>) {
         }
         // Report zero replicas after `REPLICAOF`, because a snapshot may overwrite the writes
         // regardless of what was acknowledged.
-        let is_demoted = server.replica.refuses_writes();
+        let is_demoted = server.replica.is_read_only();
         let offset = wait.offset.filter(|_| !is_demoted);
-        let count = offset.map(|offset| server.primary.feed.count_acknowledged(offset));
+        let count = offset.map(|offset| server.primary.feed.count_acked_replicas(offset));
         let is_over = is_demoted
             || count.is_some_and(|count| count >= wait.wanted)
             || wait.until.is_some_and(|until| now >= until)
-            || server.data.shutdown().is_closing();
+            || server.data.shutdown_signal().is_closing();
         if is_over {
             let client = wait.client.id();
             let reply = format!(":{}\r\n", count.unwrap_or(0)).into();
-            let done = JobDone { client, reply, depends: None, unfinished: None, may_retry: false };
+            let done =
+                JobCompletion { client, reply, depends: None, unfinished: None, may_retry: false };
             server.workers.all()[wait.client.worker_index()].send(WorkerMessage::Done(done));
         }
         must_ask |= is_new && !is_over;
@@ -117,7 +118,7 @@ struct Checks {
 
 impl Checks {
     fn run_if_due(&mut self, server: &Server) {
-        let now = clock::monotonic();
+        let now = clock::monotonic_now();
         if now.saturating_sub(self.last_check) < TICK {
             return;
         }
@@ -129,14 +130,14 @@ impl Checks {
             server.data.client_memory().budget(server.config.hot_settings().max_client_memory());
         let checked = server.primary.feed.check_replica_timeouts(budget.limit);
         if was_on && !server.primary.feed.is_enabled() {
-            server.notifier.update_write_observation();
+            server.notifier.refresh_write_observer();
         }
         // Disconnect dropped replicas from here, because their sender threads may be blocked until
         // the replica reads.
         for (client, why) in checked.dropped {
             if !client.flags().killed.load(Ordering::Relaxed) {
                 tracing::warn!(replica = client.origin().peer_address(), why, "replica dropped");
-                server.workers.kill(&client);
+                server.workers.kill_client(&client);
             }
         }
         server.data.client_memory().update_usage(self.charged, checked.excess);
@@ -147,7 +148,7 @@ impl Checks {
             self.last_ping = now;
         }
         if is_due && checked.has_replicas {
-            server.primary.feed.append_message(&cmd("PING").packed());
+            server.primary.feed.append_message(&cmd("PING").to_resp_bytes());
         }
     }
 }

@@ -65,7 +65,7 @@ impl ReplicaOfMarker {
 ///
 /// # Errors
 /// Fails if `change` fails or the cluster has no quorum.
-pub(super) fn update(
+pub(super) fn update_replicaof_marker(
     cluster: &ClusterHandle,
     change: impl Fn(Option<ReplicaOfMarker>) -> Result<Option<ReplicaOfMarker>, CommandError>,
 ) -> CommandResult {
@@ -84,7 +84,7 @@ pub(super) fn update(
 
 /// Returns whether this node holds the lease of shard 1 in `term`, which guarantees that no other
 /// node is replicating from the source.
-pub(super) fn leads_first_shard(cluster: &ClusterHandle, term: Option<Term>) -> bool {
+pub(super) fn is_first_shard_leader(cluster: &ClusterHandle, term: Option<Term>) -> bool {
     cluster.shards.get(SHARD).lease().is_some_and(|lease| Some(lease.term) == term)
 }
 
@@ -94,5 +94,5 @@ pub(super) fn is_replicating_from(cluster: &ClusterHandle, following: &SourceSta
         mark.source == following.source && mark.pace != CatchUpState::Ending
     };
     ReplicaOfMarker::from_cluster(cluster).is_some_and(is_wanted)
-        && leads_first_shard(cluster, following.term)
+        && is_first_shard_leader(cluster, following.term)
 }

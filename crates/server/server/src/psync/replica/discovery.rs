@@ -27,7 +27,7 @@ const MAX_CONTACTS: usize = 8;
 /// master outside a cluster.
 pub(super) type Masters = BTreeMap<String, ReplicaOfAddress>;
 
-pub(super) struct Discovery {
+pub(super) struct MasterDiscovery {
     /// The master name to ask the Sentinels for. Unless it was configured, this is `None` until a
     /// Sentinel has reported its only master.
     name: Option<String>,
@@ -44,12 +44,12 @@ pub(super) struct DiscoveryConnection {
     host: String,
 }
 
-impl Discovery {
-    pub fn new(source: &ReplicaOfAddress) -> Discovery {
+impl MasterDiscovery {
+    pub fn new(source: &ReplicaOfAddress) -> MasterDiscovery {
         let (name, host) = source.host.rsplit_once('@').unzip();
         let source = ReplicaOfAddress { host: host.unwrap_or(&source.host).to_owned(), ..*source };
         let contacts = vec![source.clone()];
-        Discovery { name: name.map(str::to_owned), source, contacts, has_failover: false }
+        MasterDiscovery { name: name.map(str::to_owned), source, contacts, has_failover: false }
     }
 
     /// Queries one contact for the current masters. After a failure, the next call tries a
@@ -57,12 +57,15 @@ impl Discovery {
     ///
     /// # Errors
     /// Returns the reason if the contact did not report any masters.
-    pub fn masters(&mut self, config: &Config) -> Result<Masters, ReplicationFailure> {
-        self.masters_from_contact(DiscoveryConnection::open(&self.contacts[0], config), config)
+    pub fn query_masters(&mut self, config: &Config) -> Result<Masters, ReplicationFailure> {
+        self.query_masters_with_connection(
+            DiscoveryConnection::open(&self.contacts[0], config),
+            config,
+        )
     }
 
-    /// Like [`masters`](Discovery::masters), but takes the result of an earlier connection attempt.
-    pub fn masters_from_contact(
+    /// Like [`query_masters`](MasterDiscovery::query_masters), but takes the result of an earlier connection attempt.
+    pub fn query_masters_with_connection(
         &mut self,
         contact: Result<DiscoveryConnection, ReplicationFailure>,
         config: &Config,
@@ -120,7 +123,7 @@ impl Discovery {
 
 /// Returns whether the server at `address` responds, and either runs Aryavarth or was promoted from
 /// the replication history of `own`.
-pub(super) fn is_successor(
+pub(super) fn is_valid_failover_target(
     address: &ReplicaOfAddress,
     config: &Config,
     own: Option<ReplicationPosition>,
@@ -143,7 +146,10 @@ impl DiscoveryConnection {
     }
 
     pub fn from_transport(stream: Box<dyn Transport>, host: String) -> DiscoveryConnection {
-        DiscoveryConnection { connection: Connection::new(stream).with_max_reply(MAX_ANSWER), host }
+        DiscoveryConnection {
+            connection: Connection::new(stream).with_max_reply_size(MAX_ANSWER),
+            host,
+        }
     }
 
     /// Logs in and returns the reply to `INFO`, which is empty if the user is only permitted to

@@ -40,40 +40,40 @@ pub(super) struct BacklogDetector {
 
 /// Freezes the expiry clock at its current time.
 pub(super) fn freeze_clock(data: &Data) {
-    data.expiry_clock().set_hold(Some(data.now()));
+    data.expiry_clock().set_pause_time(Some(data.now()));
 }
 
 /// Waits until real time has caught up with the clock used for key expiry, which can be two seconds
 /// ahead after a crash. Otherwise, a key could expire here before the source extends its TTL.
-pub(super) fn wait_while_clock_is_ahead(data: &Data, following: &SourceState) {
-    let ahead = data.now().0.saturating_sub(data.expiry_clock().free_running_time().0);
+pub(super) fn wait_for_wall_clock_catch_up(data: &Data, following: &SourceState) {
+    let ahead = data.now().0.saturating_sub(data.expiry_clock().unclamped_now().0);
     following.end.wait_timeout(Duration::from_millis(ahead).min(LONGEST_LEAD));
 }
 
 /// Lets the expiry clock advance as far as the slowest master allows.
 pub(super) fn advance_expiry_clock(data: &Data, following: &SourceState) {
     let slowest = following.min_over_masters(|master| master.caught_up_to);
-    data.expiry_clock().set_hold(slowest.max(Some(data.now())));
+    data.expiry_clock().set_pause_time(slowest.max(Some(data.now())));
     if slowest > Some(UnixMillis(0)) {
         start(data);
     }
 }
 
 /// Advances this node's expiry clock while another node is keeping up with the source.
-pub(super) fn advance_with_margin(data: &Data) {
-    let behind = UnixMillis(data.expiry_clock().free_running_time().0.saturating_sub(MARGIN));
-    data.expiry_clock().set_hold(Some(behind.max(data.now())));
+pub(super) fn advance_follower_expiry_clock(data: &Data) {
+    let behind = UnixMillis(data.expiry_clock().unclamped_now().0.saturating_sub(MARGIN));
+    data.expiry_clock().set_pause_time(Some(behind.max(data.now())));
 }
 
 /// Returns whether this server is keeping up with all masters.
 pub(super) fn has_caught_up(data: &Data, following: &SourceState) -> bool {
     let slowest = following.min_over_masters(|master| master.caught_up_to).unwrap_or_default();
-    data.expiry_clock().free_running_time().0.saturating_sub(slowest.0) < MARGIN + STOPPED_AT
+    data.expiry_clock().unclamped_now().0.saturating_sub(slowest.0) < MARGIN + STOPPED_AT
 }
 
 /// Lets the expiry clock run freely, because no more commands will arrive from the source.
-pub(super) fn release_clock(data: &Data) {
-    data.expiry_clock().set_hold(None);
+pub(super) fn resume_expiry_clock(data: &Data) {
+    data.expiry_clock().set_pause_time(None);
     start(data);
 }
 
@@ -97,7 +97,7 @@ impl BacklogDetector {
 
     /// Records that all commands received so far have been applied.
     pub fn record_applied(&mut self, master: &Master) {
-        let now = self.data.expiry_clock().free_running_time();
+        let now = self.data.expiry_clock().unclamped_now();
         if now.0.saturating_sub(self.drained_since.get_or_insert(now).0) >= CAUGHT_UP_AFTER {
             master.status.lock().caught_up_to = UnixMillis(now.0.saturating_sub(MARGIN));
         }

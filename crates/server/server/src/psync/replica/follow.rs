@@ -21,18 +21,18 @@ use super::link::{
     HeartbeatKind, MasterConnection, MasterLink, PsyncResponse, ReplicationHandshake,
 };
 use super::room::SpaceEstimate;
-use super::round::ReplicationRound;
+use super::round::ReplicationAttempt;
 use super::stored_offset::OffsetTracker;
 use super::stream::MasterStream;
 use super::{LinkState, Master, cluster_mark, snapshot};
-use crate::proxy::replay::{self, WriteAuthority};
+use crate::proxy::replay::{self, WritePermit};
 use crate::proxy::replicated::SHARD;
 use crate::psync::position::{OffsetAccuracy, ReplicationPosition};
 use crate::rdb_files::{IndexFlushDetector, RejectedCommand};
 use crate::server::Server;
 
 /// Time between two attempts to connect.
-pub(super) const PAUSE: Duration = Duration::from_secs(1);
+pub(super) const RECONNECT_DELAY: Duration = Duration::from_secs(1);
 
 /// The reason why replication from a master was interrupted.
 #[derive(Debug, thiserror::Error)]
@@ -94,18 +94,18 @@ impl From<AofReadError> for ReplicationFailure {
 
 /// Returns whether an error reply indicates a full disk.
 pub(super) fn is_disk_full(error: &str) -> bool {
-    ErrorKind::of_cause(error) == ErrorKind::DiskFull
+    ErrorKind::from_root_cause(error) == ErrorKind::DiskFull
 }
 
 /// Returns whether an error reply indicates a full disk or index. `OOM` cannot refer to
 /// `maxmemory`, which does not apply to replicated commands.
 pub(super) fn is_out_of_space(error: &str) -> bool {
-    is_disk_full(error) || ErrorKind::of_cause(error) == ErrorKind::OutOfMemory
+    is_disk_full(error) || ErrorKind::from_root_cause(error) == ErrorKind::OutOfMemory
 }
 
 /// Replicates from a single master, reconnecting when necessary.
-pub(super) struct MasterFollower<'r> {
-    round: &'r ReplicationRound<'r>,
+pub(super) struct MasterReplicator<'r> {
+    round: &'r ReplicationAttempt<'r>,
     master: &'r Arc<Master>,
     /// The zero-based index of this master among those being replicated.
     number: usize,
@@ -121,13 +121,13 @@ struct AsReplica<'r> {
     term: Option<Term>,
 }
 
-impl WriteAuthority for AsReplica<'_> {
+impl WritePermit for AsReplica<'_> {
     fn check(&self) -> Result<(), String> {
         match self
             .server
             .cluster
             .as_deref()
-            .is_none_or(|it| cluster_mark::leads_first_shard(it, self.term))
+            .is_none_or(|it| cluster_mark::is_first_shard_leader(it, self.term))
         {
             true => Ok(()),
             false => Err(format!("this node does not lead {}", group_name(SHARD))),
@@ -135,13 +135,13 @@ impl WriteAuthority for AsReplica<'_> {
     }
 
     fn has_ended(&self) -> bool {
-        self.master.end.is_raised()
+        self.master.end.is_stop_requested()
     }
 }
 
 /// Checks the outcome of a flush. Fails if a command was rejected, unless `skip-unreadable` allows
 /// skipping it.
-pub(super) fn check_flush(
+pub(super) fn check_apply_result(
     config: &LiveConfig,
     outcome: io::Result<Vec<RejectedCommand>>,
 ) -> Result<(), ReplicationFailure> {
@@ -149,7 +149,7 @@ pub(super) fn check_flush(
         |error| ReplicationFailure::Differs(format!("its commands were not applied: {error}"));
     // Report the first rejection, because it is the cause of the later ones.
     for refused in outcome.map_err(unknown)? {
-        match ErrorKind::of_cause(&refused.error) {
+        match ErrorKind::from_root_cause(&refused.error) {
             _ if refused.is_permanent() => check_rejected_commands(config, &[refused])?,
             ErrorKind::OutcomeUnknown => return Err(unknown(io::Error::other(refused.error))),
             _ => return Err(ReplicationFailure::Unable(refused.error)),
@@ -173,15 +173,15 @@ pub(super) fn check_rejected_commands(
     Ok(())
 }
 
-impl<'r> MasterFollower<'r> {
+impl<'r> MasterReplicator<'r> {
     pub fn new(
-        round: &'r ReplicationRound<'r>,
+        round: &'r ReplicationAttempt<'r>,
         master: &'r Arc<Master>,
         number: usize,
-    ) -> MasterFollower<'r> {
+    ) -> MasterReplicator<'r> {
         let position = round.offset_tracker().and_then(OffsetTracker::position);
         let position = position.filter(|position| position.fit < OffsetAccuracy::Diverged);
-        MasterFollower { round, master, number, has_had_snapshot: false, position }
+        MasterReplicator { round, master, number, has_had_snapshot: false, position }
     }
 
     /// Replicates from the master until the thread is told to stop.
@@ -193,23 +193,23 @@ impl<'r> MasterFollower<'r> {
             let outcome = self.connect();
             self.master.set_link_state(LinkState::Broken);
             if let Some(ledger) = self.round.offset_tracker() {
-                ledger.end_connection();
+                ledger.clear_pending_positions();
                 ledger.persist_position(&self.round.server.data);
             }
             match outcome {
-                _ if self.master.end.is_raised() => return Ok(()),
+                _ if self.master.end.is_stop_requested() => return Ok(()),
                 // A failure while loading a snapshot aborts this replication attempt for all
                 // masters, and discards the staged data.
                 Err(error) if self.round.is_loading() => return Err(error),
                 Err(ReplicationFailure::Broken(error)) => {
                     let source = self.master.address();
-                    let again_after = PAUSE.as_secs();
+                    let again_after = RECONNECT_DELAY.as_secs();
                     tracing::warn!(%source, error, again_after, "lost the connection to the replication source");
                     *self.round.following.failure.lock() = Some(error);
                 }
                 outcome => outcome?,
             }
-            if self.master.end.wait_timeout(PAUSE) {
+            if self.master.end.wait_timeout(RECONNECT_DELAY) {
                 return Ok(());
             }
         }
@@ -217,7 +217,7 @@ impl<'r> MasterFollower<'r> {
 
     /// Follows the master until the connection breaks.
     fn connect(&mut self) -> Result<(), ReplicationFailure> {
-        let ReplicationRound { server, following, .. } = self.round;
+        let ReplicationAttempt { server, following, .. } = self.round;
         let pace = BacklogDetector::new(Arc::clone(&server.data));
         let mut input = MasterLink::open(
             self.master,
@@ -246,7 +246,7 @@ impl<'r> MasterFollower<'r> {
         drop(status);
         let duty = AsReplica { server, master: self.master, term: following.term };
         let position = self.position.insert(position);
-        let applier = replay::applier(server, Database::FIRST, duty)?;
+        let applier = replay::open_command_applier(server, Database::FIRST, duty)?;
         self.master.set_link_state(LinkState::Connected);
         let stream =
             MasterStream::new(self.round, (&**self.master, self.number), input, applier, position);
@@ -286,10 +286,10 @@ impl<'r> MasterFollower<'r> {
         self.has_had_snapshot = true;
         let staging = self.round.begin_snapshot(master, || _ = input.get_mut().send_heartbeat())?;
         let (database, IndexFlushDetector { has_search }) =
-            snapshot::stage(server, &staging, &master.address(), (input, length))?;
+            snapshot::stage_snapshot(server, &staging, &master.address(), (input, length))?;
         let position = ReplicationPosition { database, has_search, ..position };
         if let Some(ledger) = self.round.offset_tracker() {
-            ledger.expect_snapshot(&server.data, position.clone());
+            ledger.set_pending_snapshot_position(&server.data, position.clone());
         }
         // Heartbeat errors are ignored, so the replacement continues even if the master has
         // disconnected.
@@ -328,7 +328,7 @@ impl<'r> MasterFollower<'r> {
         if let Some(ledger) = self.round.offset_tracker() {
             ledger.start_tracking(&server.data, position.clone());
             server.primary.feed.begin_relay(position);
-            server.notifier.update_write_observation();
+            server.notifier.refresh_write_observer();
         }
     }
 }

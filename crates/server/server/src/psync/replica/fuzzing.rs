@@ -8,11 +8,11 @@ use aryavarth_settings::LiveConfig;
 use aryavarth_types::append_only::AofCommandReader;
 use aryavarth_types::rdb::RdbReader;
 
-use super::discovery::{Discovery, DiscoveryConnection};
+use super::discovery::{DiscoveryConnection, MasterDiscovery};
 use super::expiry::BacklogDetector;
 use super::link::{MasterLink, PsyncResponse, ReplicationHandshake};
 use super::{Master, ReplicaOfAddress};
-use crate::rdb_files::commands_for;
+use crate::rdb_files::rdb_item_to_commands;
 
 /// A transport that ignores all requests and plays back fixed bytes in short chunks.
 struct Recorded(Cursor<Vec<u8>>);
@@ -38,16 +38,17 @@ fn source() -> ReplicaOfAddress {
 }
 
 /// Runs discovery against a source that sends `answers`, and returns the number of masters found.
-pub(crate) fn discover(config: &LiveConfig, answers: &[u8]) -> usize {
+pub(crate) fn fuzz_discovery(config: &LiveConfig, answers: &[u8]) -> usize {
     let stream = Box::new(Recorded(Cursor::new(answers.to_vec())));
     let contact = DiscoveryConnection::from_transport(stream, source().host);
-    let masters = Discovery::new(&source()).masters_from_contact(Ok(contact), &config.snapshot());
+    let masters = MasterDiscovery::new(&source())
+        .query_masters_with_connection(Ok(contact), &config.snapshot());
     masters.map_or(0, |masters| masters.len())
 }
 
 /// Parses `answers` as a master's snapshot and stream. Returns the resulting encoded commands and
 /// their count.
-pub(crate) fn follow(data: &Arc<Data>, answers: &[u8]) -> Option<(Vec<u8>, u64)> {
+pub(crate) fn fuzz_replication_stream(data: &Arc<Data>, answers: &[u8]) -> Option<(Vec<u8>, u64)> {
     let stream = Box::new(Recorded(Cursor::new(answers.to_vec())));
     let master = Arc::new(Master::new(source(), String::new()));
     let pace = BacklogDetector::new(Arc::clone(data));
@@ -65,9 +66,9 @@ pub(crate) fn follow(data: &Arc<Data>, answers: &[u8]) -> Option<(Vec<u8>, u64)>
     if let PsyncResponse::Snapshot { offset, .. } = input.request_stream(None).ok()? {
         let length = input.snapshot_length().ok()?;
         let mut snapshot = RdbReader::open_aof_base(&mut input, 1 << 16).ok()?;
-        while let Some(item) = snapshot.read().ok()? {
-            for command in commands_for(item).ok()? {
-                command.pack_into(&mut packed);
+        while let Some(item) = snapshot.read_item().ok()? {
+            for command in rdb_item_to_commands(item).ok()? {
+                command.encode_into(&mut packed);
                 count += 1;
             }
         }
@@ -75,7 +76,7 @@ pub(crate) fn follow(data: &Arc<Data>, answers: &[u8]) -> Option<(Vec<u8>, u64)>
         start = offset;
     }
     let mut commands = AofCommandReader::new(&mut input, start);
-    while let Ok(read @ 1..) = commands.read(&mut packed) {
+    while let Ok(read @ 1..) = commands.read_next_command(&mut packed) {
         count += read;
     }
     // Request the stream again, as a replica does after a broken connection.

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use aryavarth_client::{Connection, SearchIndex};
-use aryavarth_indexer::Definition;
+use aryavarth_indexer::IndexDefinition;
 use aryavarth_resp::{Command, OwnedRequest, Value, cmd};
 use aryavarth_settings::Config;
 
@@ -27,9 +27,9 @@ pub(super) fn fetch_definitions(
     master: &ReplicaOfAddress,
     config: &Config,
     words: &BTreeSet<Vec<u8>>,
-) -> Result<Vec<Result<Definition, String>>, ReplicationFailure> {
+) -> Result<Vec<Result<IndexDefinition, String>>, ReplicationFailure> {
     let stream = transport::connect(master, config, config.repl_timeout.duration(), drop)?;
-    let mut connection = Connection::new(stream).with_max_reply(MAX_ANSWER);
+    let mut connection = Connection::new(stream).with_max_reply_size(MAX_ANSWER);
     let mut ask = |command: &Command| connection.request(command);
     link::auth_command(config).map(|login| ask(&login)).transpose()?;
     let list = ask(&cmd("FT._LIST"))?;
@@ -40,7 +40,7 @@ pub(super) fn fetch_definitions(
     for name in SearchIndex::parse_index_names(&list) {
         let definition = SearchIndex::fetch(&name, &mut ask)?.and_then(|index| {
             let words = OwnedRequest::from_arguments(index.words.iter().map(Vec::as_slice));
-            Definition::new(&name, words).map_err(|error| error.to_string())
+            IndexDefinition::new(&name, words).map_err(|error| error.to_string())
         });
         // Ignore a failure if the index has been dropped since it was listed.
         if definition.is_ok()
@@ -50,7 +50,7 @@ pub(super) fn fetch_definitions(
             definitions.push(definition.map_err(named));
         }
     }
-    for word in words.iter().filter(|word| Definition::check_name(word).is_ok()) {
+    for word in words.iter().filter(|word| IndexDefinition::check_name(word).is_ok()) {
         let name =
             SearchIndex::name_from_info(&ask(&cmd("FT.INFO").arg(word))?).filter(|it| it != word);
         for definition in definitions.iter_mut().flatten() {

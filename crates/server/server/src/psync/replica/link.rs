@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth_base::clock;
-use aryavarth_client::{Connection, Login, RdbLength};
+use aryavarth_client::{Connection, LoginCredentials, RdbLength};
 use aryavarth_connections::stats::ReplicationStats;
 use aryavarth_resp::{Command, ErrorKind as ReplyErrorKind, cmd};
 use aryavarth_settings::Config;
@@ -78,7 +78,7 @@ impl MasterLink {
         master.set_link_state(LinkState::Connecting);
         let keep = |socket| master.status.lock().socket = Some(socket);
         let stream = transport::connect(&master.address(), config, READ_TIMEOUT, keep)?;
-        if master.end.is_raised() {
+        if master.end.is_stop_requested() {
             // The stop signal may have arrived before there was a socket to shut down.
             return Err(io::Error::from(ErrorKind::ConnectionAborted).into());
         }
@@ -93,7 +93,7 @@ impl MasterLink {
         pace: BacklogDetector,
         stats: &Arc<ReplicationStats>,
     ) -> Result<MasterConnection, ReplicationFailure> {
-        let now = clock::monotonic();
+        let now = clock::monotonic_now();
         let link = MasterLink {
             stream,
             master: Arc::clone(master),
@@ -127,13 +127,13 @@ impl MasterLink {
 
     /// Sends a heartbeat immediately.
     pub fn send_heartbeat(&mut self) -> io::Result<()> {
-        self.last_beat = clock::monotonic();
+        self.last_beat = clock::monotonic_now();
         match self.beat {
             HeartbeatKind::Nothing => Ok(()),
             HeartbeatKind::Line => self.stream.write_all(b"\n"),
-            HeartbeatKind::Offset(offset) => {
-                self.stream.write_all(&cmd("REPLCONF").arg("ACK").number_arg(offset).packed())
-            }
+            HeartbeatKind::Offset(offset) => self
+                .stream
+                .write_all(&cmd("REPLCONF").arg("ACK").number_arg(offset).to_resp_bytes()),
         }
     }
 }
@@ -151,7 +151,7 @@ impl Write for MasterLink {
 impl Read for MasterLink {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         loop {
-            let now = clock::monotonic();
+            let now = clock::monotonic_now();
             if now.saturating_sub(self.last_beat) >= BEAT {
                 self.send_heartbeat()?;
             }
@@ -162,10 +162,10 @@ impl Read for MasterLink {
                 Err(error)
                     if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) =>
                 {
-                    if self.master.end.is_raised() {
+                    if self.master.end.is_stop_requested() {
                         return Ok(0);
                     }
-                    if clock::monotonic().saturating_sub(self.last_read) > self.timeout {
+                    if clock::monotonic_now().saturating_sub(self.last_read) > self.timeout {
                         return Err(io::Error::new(ErrorKind::TimedOut, "the source is silent"));
                     }
                 }
@@ -175,7 +175,7 @@ impl Read for MasterLink {
                     if read.as_ref().is_ok_and(|count| *count == into.len()) {
                         self.pace.record_backlog();
                     }
-                    self.last_read = clock::monotonic();
+                    self.last_read = clock::monotonic_now();
                     self.master.status.lock().last_read = self.last_read;
                     return read.inspect(|count| self.stats.add_received(*count as u64));
                 }
@@ -210,7 +210,7 @@ impl ReplicationHandshake for MasterConnection {
             if reply.starts_with('-') {
                 return Err(failure_from_reply(&reply));
             }
-        } else if ReplyErrorKind::of_reply(pong.as_bytes()) == Some(ReplyErrorKind::NoAuth) {
+        } else if ReplyErrorKind::from_reply(pong.as_bytes()) == Some(ReplyErrorKind::NoAuth) {
             return Err(password_required_error());
         } else if pong.starts_with('-') {
             return Err(failure_from_reply(&pong));
@@ -282,7 +282,7 @@ pub(super) fn auth_command(config: &Config) -> Option<Command> {
     config
         .masterauth
         .reveal()
-        .map(|password| Login { user, password: password.into() }.auth_command())
+        .map(|password| LoginCredentials { user, password: password.into() }.auth_command())
 }
 
 pub(super) fn password_required_error() -> ReplicationFailure {

@@ -55,12 +55,12 @@ pub(crate) use crate::psync::replica::state::{LinkState, Master, ReplicaOfAddres
 
 /// Makes a standalone server a replica of its configured source. Must be called before clients are
 /// served.
-pub(crate) fn prepare(server: &Server, source: ReplicaOfAddress) {
+pub(crate) fn configure_as_replica(server: &Server, source: ReplicaOfAddress) {
     server.replica.refuses_writes.store(true, Ordering::Relaxed);
     if let Some(position) = ReplicationPosition::read_stored(&server.data) {
         match position.fit {
             OffsetAccuracy::Exact => server.primary.feed.begin_relay(&position),
-            OffsetAccuracy::Emptied => replacement::withhold_dataset(server),
+            OffsetAccuracy::Emptied => replacement::suspend_serving_dataset(server),
             OffsetAccuracy::Begun | OffsetAccuracy::Diverged => {}
         }
         server.replica.ledger.start_tracking(&server.data, position);
@@ -70,15 +70,15 @@ pub(crate) fn prepare(server: &Server, source: ReplicaOfAddress) {
     set_source(server, source, None);
 }
 
-/// Starts replicating from the source given to [`prepare`], unless a client has sent `REPLICAOF`
+/// Starts replicating from the source given to [`configure_as_replica`], unless a client has sent `REPLICAOF`
 /// since then.
 ///
 /// # Errors
 /// Fails if the thread cannot be spawned.
-pub(crate) fn resume(server: &Arc<Server>) -> io::Result<()> {
+pub(crate) fn resume_replication(server: &Arc<Server>) -> io::Result<()> {
     let mut thread = server.replica.thread.lock();
     if let Some(following) = server.replica.source_state().filter(|_| thread.is_none())
-        && !server.data.shutdown().is_requested()
+        && !server.data.shutdown_signal().is_requested()
     {
         *thread = Some(spawn(server, following)?);
     }
@@ -105,7 +105,7 @@ fn set_source(server: &Server, source: ReplicaOfAddress, term: Option<Term>) -> 
 fn spawn(server: &Arc<Server>, following: Arc<SourceState>) -> io::Result<JoinHandle<()>> {
     let server = Arc::clone(server);
     let builder = std::thread::Builder::new().name("aryavarth-replica".to_owned());
-    builder.spawn(move || round::run(&server, &following))
+    builder.spawn(move || round::run_replication_loop(&server, &following))
 }
 
 /// The action requested by a `REPLICAOF` command.
@@ -160,7 +160,7 @@ fn make_independent(server: &Arc<Server>, order: &ReplicaOfAction) -> CommandRes
     }
     server.replica.stop_locked(&mut thread);
     replacement::resume_serving_dataset(server);
-    replacement::await_discarded(server);
+    replacement::wait_until_staging_discarded(server);
     server.config.set_replicaof(None);
     *server.replica.following.lock() = None;
     let offset = server.replica.offset(&before);
@@ -173,7 +173,7 @@ fn make_independent(server: &Arc<Server>, order: &ReplicaOfAction) -> CommandRes
             true => role_change::continue_source_history(server, &position),
             false => role_change::abandon_source_history(server, &position),
         });
-    expiry::release_clock(&server.data);
+    expiry::resume_expiry_clock(&server.data);
     let completed = inheritance.map_or(Ok(()), |inheritance| inheritance.complete(server));
     accept_writes(&server.data, &server.replica);
     tracing::info!(source = %before.source, offset, "replication stopped: clients can write");
@@ -188,12 +188,12 @@ fn refuse_writes(
 ) {
     replica.refuses_writes.store(true, Ordering::Relaxed);
     for client in clients.all() {
-        workers.unblock(&client, UnblockReply::StateChanged);
+        workers.unblock_client(&client, UnblockReply::StateChanged);
     }
     tracing::info!(%source, "replication started: clients can only read");
 }
 
 fn accept_writes(data: &Data, replica: &Replica) {
-    expiry::release_clock(data);
+    expiry::resume_expiry_clock(data);
     replica.refuses_writes.store(false, Ordering::Relaxed);
 }

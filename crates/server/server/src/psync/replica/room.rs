@@ -62,7 +62,7 @@ impl SpaceEstimator {
 ///
 /// # Errors
 /// Returns why the data was kept, and what the operator can do about it.
-pub(super) fn make_room_for_snapshot(
+pub(super) fn clear_data_to_fit_snapshot(
     server: &Arc<Server>,
     following: &SourceState,
     SpaceEstimate { bytes: needed, records }: SpaceEstimate,
@@ -70,7 +70,7 @@ pub(super) fn make_room_for_snapshot(
     let data = &server.data;
     let refused =
         |why: &str| ReplicationFailure::Differs(format!("disk or index full: its snapshot {why}"));
-    if records > data.index_capacity() {
+    if records > data.index_hard_limit() {
         return Err(refused(&format!("has about {records} keys and elements: add memory")));
     }
     // The change stream stores a second copy of the data, and compaction needs some working space.
@@ -91,14 +91,17 @@ pub(super) fn make_room_for_snapshot(
         room,
         "not enough disk space for both the snapshot and the old data: removing the old data"
     );
-    let staging = replacement::new_staging();
-    let emptied =
-        replacement::begin(server, &staging, || !following.end.is_raised()).and_then(|()| {
-            replacement::withhold_dataset(server);
-            server.replica.ledger.expect_snapshot(data, ReplicationPosition::for_empty_dataset());
+    let staging = replacement::new_staged_dataset();
+    let emptied = replacement::begin(server, &staging, || !following.end.is_stop_requested())
+        .and_then(|()| {
+            replacement::suspend_serving_dataset(server);
+            server
+                .replica
+                .ledger
+                .set_pending_snapshot_position(data, ReplicationPosition::for_empty_dataset());
             replacement::commit(server, &staging, || ())
         });
-    server.replica.ledger.end_connection();
+    server.replica.ledger.clear_pending_positions();
     following.masters.lock().iter().for_each(|master| master.status.lock().offset = None);
     emptied.map_err(|error| refused(&format!("has no room, and the old data stays: {error}")))
 }

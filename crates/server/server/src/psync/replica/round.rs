@@ -16,8 +16,8 @@ use aryavarth_base::clock;
 use aryavarth_connections::session::staging::StagedDataset;
 use parking_lot::Mutex;
 
-use super::discovery::{Discovery, Masters};
-use super::follow::{MasterFollower, PAUSE, ReplicationFailure, is_disk_full};
+use super::discovery::{MasterDiscovery, Masters};
+use super::follow::{MasterReplicator, RECONNECT_DELAY, ReplicationFailure, is_disk_full};
 use super::stored_offset::OffsetTracker;
 use super::{Master, SourceState, cluster_mark, expiry, room};
 use crate::psync::primary::role_change;
@@ -25,12 +25,12 @@ use crate::replacement;
 use crate::server::Server;
 
 /// Maximum backoff between replication attempts after the source's data was rejected. The delay
-/// starts at [`PAUSE`] and doubles each time.
+/// starts at [`RECONNECT_DELAY`] and doubles each time.
 const LONGEST_PAUSE: Duration = Duration::from_secs(300);
 /// Interval at which the expiry clock advances.
 const TICK: Duration = Duration::from_millis(50);
 
-pub(super) struct ReplicationRound<'s> {
+pub(super) struct ReplicationAttempt<'s> {
     pub server: &'s Arc<Server>,
     pub following: &'s SourceState,
     /// Number of masters.
@@ -46,24 +46,24 @@ struct Snapshots {
 }
 
 /// Replicates from the source, retrying after failures, until the thread is told to stop.
-pub(super) fn run(server: &Arc<Server>, following: &SourceState) {
-    let mut discovery = Discovery::new(&following.source);
-    let mut pause = PAUSE;
+pub(super) fn run_replication_loop(server: &Arc<Server>, following: &SourceState) {
+    let mut discovery = MasterDiscovery::new(&following.source);
+    let mut pause = RECONNECT_DELAY;
     await_last_change(server, following);
     if server.replica.ledger.position().is_none()
-        && let Some(position) = role_change::last_position(server)
+        && let Some(position) = role_change::freeze_final_position(server)
     {
         // Try to resume from this server's own position, because the new source may have been one
         // of its replicas.
         server.replica.ledger.start_tracking(&server.data, position);
         server.replica.ledger.persist_position(&server.data);
     }
-    expiry::wait_while_clock_is_ahead(&server.data, following);
-    while !following.end.is_raised() {
+    expiry::wait_for_wall_clock_catch_up(&server.data, following);
+    while !following.end.is_stop_requested() {
         let config = server.config.snapshot();
-        let masters = discovery.masters(&config);
+        let masters = discovery.query_masters(&config);
         let outcome = masters.and_then(|masters| {
-            let round = ReplicationRound {
+            let round = ReplicationAttempt {
                 server,
                 following,
                 masters: masters.len(),
@@ -74,8 +74,8 @@ pub(super) fn run(server: &Arc<Server>, following: &SourceState) {
         let Err(mut error) = outcome else { return };
         if let ReplicationFailure::NoRoom { needed } = error {
             // If the data had already been deleted, an immediate retry would fail in the same way.
-            let was_empty = server.loading.is_dataset_withheld();
-            match room::make_room_for_snapshot(server, following, needed) {
+            let was_empty = server.loading.is_serving_suspended();
+            match room::clear_data_to_fit_snapshot(server, following, needed) {
                 Ok(()) if was_empty => {}
                 Ok(()) => continue,
                 Err(refusal) => error = refusal,
@@ -87,7 +87,7 @@ pub(super) fn run(server: &Arc<Server>, following: &SourceState) {
             }
             ReplicationFailure::Broken(_)
             | ReplicationFailure::Unable(_)
-            | ReplicationFailure::Outdated(_) => PAUSE,
+            | ReplicationFailure::Outdated(_) => RECONNECT_DELAY,
         };
         let again_after = pause.as_secs();
         tracing::warn!(source = %following.source, %error, again_after, "lost the connection to the replication source");
@@ -100,8 +100,8 @@ pub(super) fn run(server: &Arc<Server>, following: &SourceState) {
 fn await_last_change(server: &Server, following: &SourceState) {
     // Flush the write queues before listing the jobs that write, because a command that holds a
     // queue's lock may be about to start such a job.
-    server.data.propose_all();
-    server.jobs.writing_jobs().wait_until_finished();
+    server.data.propose_all_open_batches();
+    server.jobs.pending_write_jobs().wait_until_finished();
     let is_changing = || {
         server.cluster.is_none() && replacement::is_running(None, &server.loading)
             || server.primary.succession.is_scanning_for_expired_keys()
@@ -109,7 +109,7 @@ fn await_last_change(server: &Server, following: &SourceState) {
     while is_changing() && !following.end.wait_timeout(TICK) {}
 }
 
-impl ReplicationRound<'_> {
+impl ReplicationAttempt<'_> {
     /// Returns the offset tracker if a single position describes the dataset, which requires a
     /// standalone server with one master.
     pub fn offset_tracker(&self) -> Option<&OffsetTracker> {
@@ -123,7 +123,7 @@ impl ReplicationRound<'_> {
     fn follow(
         &self,
         masters: Masters,
-        discovery: &mut Discovery,
+        discovery: &mut MasterDiscovery,
     ) -> Result<(), ReplicationFailure> {
         let new = |(slots, address)| Arc::new(Master::new(address, slots));
         let masters: Vec<Arc<Master>> = masters.into_iter().map(new).collect();
@@ -132,7 +132,7 @@ impl ReplicationRound<'_> {
             let mut threads = Vec::new();
             let started = masters.iter().enumerate().try_for_each(|(number, master)| {
                 let builder = std::thread::Builder::new().name("aryavarth-master".to_owned());
-                let follow = move || MasterFollower::new(self, master, number).run();
+                let follow = move || MasterReplicator::new(self, master, number).run();
                 builder.spawn_scoped(scope, follow).map(|thread| threads.push(thread))
             });
             let has_failed = || threads.iter().any(|thread| thread.is_finished());
@@ -149,18 +149,20 @@ impl ReplicationRound<'_> {
     fn watch(
         &self,
         masters: &[Arc<Master>],
-        discovery: &mut Discovery,
+        discovery: &mut MasterDiscovery,
         has_failed: impl Fn() -> bool,
     ) -> Result<(), ReplicationFailure> {
-        let mut asked = clock::monotonic();
+        let mut asked = clock::monotonic_now();
         while !self.following.end.wait_timeout(TICK) && !has_failed() {
             expiry::advance_expiry_clock(&self.server.data, self.following);
-            if !discovery.has_failover || clock::monotonic().saturating_sub(asked) < PAUSE {
+            if !discovery.has_failover
+                || clock::monotonic_now().saturating_sub(asked) < RECONNECT_DELAY
+            {
                 continue;
             }
             // If discovery fails, keep using the known masters.
-            let found = discovery.masters(&self.server.config.snapshot());
-            asked = clock::monotonic();
+            let found = discovery.query_masters(&self.server.config.snapshot());
+            asked = clock::monotonic_now();
             let Ok(found) = found else { continue };
             if !found.keys().eq(masters.iter().map(|master| &master.slots)) {
                 return Err(ReplicationFailure::Outdated("slots of its cluster have moved"));
@@ -190,10 +192,10 @@ impl ReplicationRound<'_> {
         if let Some(snapshots) = &*snapshots {
             return Ok(Arc::clone(&snapshots.staging));
         }
-        let staging = replacement::new_staging();
+        let staging = replacement::new_staged_dataset();
         let keeps_waiting = || {
             heartbeat();
-            !master.end.is_raised()
+            !master.end.is_stop_requested()
         };
         replacement::begin(self.server, &staging, keeps_waiting)
             .map_err(|error| ReplicationFailure::Broken(error.to_string()))?;

@@ -26,7 +26,7 @@ fn is_controlled(cluster: Option<&ClusterHandle>, following: &SourceState) -> bo
 
 /// Returns the replica priority that `INFO` reports. Sentinels never promote a replica with
 /// priority 0.
-pub(crate) fn priority(
+pub(crate) fn replica_priority(
     cluster: Option<&ClusterHandle>,
     config: &LiveConfig,
     following: &SourceState,
@@ -41,7 +41,7 @@ pub(crate) fn priority(
 ///
 /// # Errors
 /// Returns the reason if the change is not allowed.
-pub(crate) fn check_reassignment(
+pub(crate) fn check_master_change(
     cluster: Option<&ClusterHandle>,
     (replica, feed): (&Replica, &ReplicationFeed),
     config: &LiveConfig,
@@ -51,7 +51,12 @@ pub(crate) fn check_reassignment(
         _ if cluster.is_some() => "a node of a cluster takes no role from a Sentinel",
         Some(following) if is_controlled(cluster, &following) => return Ok(()),
         Some(_) => "this replica finds its master itself",
-        None if discovery::is_successor(source, &config.snapshot(), feed.position()) => {
+        None if discovery::is_valid_failover_target(
+            source,
+            &config.snapshot(),
+            feed.position(),
+        ) =>
+        {
             return Ok(());
         }
         None => {

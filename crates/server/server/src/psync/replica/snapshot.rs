@@ -9,16 +9,18 @@ use aryavarth_client::RdbLength;
 use aryavarth_connections::session::staging::StagedDataset;
 use aryavarth_keyspace::error::CommandError;
 use aryavarth_topology::Database;
-use aryavarth_types::catalog::IfExists;
+use aryavarth_types::catalog::ConflictPolicy;
 use aryavarth_types::rdb::{RdbItem, RdbReader, UnsupportedRdbData};
 
 use super::ReplicaOfAddress;
-use super::follow::{ReplicationFailure, check_flush, check_rejected_commands, is_out_of_space};
+use super::follow::{
+    ReplicationFailure, check_apply_result, check_rejected_commands, is_out_of_space,
+};
 use super::indexes;
 use super::link::{MasterConnection, ReplicationHandshake};
 use super::room::SpaceEstimator;
 use crate::rdb_files::{
-    IndexFlushDetector, RecentKeys, RejectedCommand, commands_for, memory_for_input,
+    IndexFlushDetector, RecentKeys, RejectedCommand, input_memory_limit, rdb_item_to_commands,
     spool_file_factory,
 };
 use crate::replacement::StagingLoader;
@@ -30,7 +32,7 @@ use crate::server::Server;
 /// # Errors
 /// Fails if the snapshot is incomplete, contains data that this server cannot store, or does not
 /// fit on the disk.
-pub(super) fn stage(
+pub(super) fn stage_snapshot(
     server: &Arc<Server>,
     staging: &StagedDataset,
     master: &ReplicaOfAddress,
@@ -46,7 +48,7 @@ pub(super) fn stage(
     let snapshot = RdbReader::open_aof_base(&mut *input, MAX_VALUE_LENGTH)?;
     let spools = spool_file_factory(server.spool_directory());
     let mut snapshot =
-        snapshot.with_memory_limit(memory_for_input()).with_piecewise_reading(spools);
+        snapshot.with_memory_limit(input_memory_limit()).with_chunked_reading(spools);
     let mut counted = 0;
     let mut definitions = Vec::new();
     let mut flushes = IndexFlushDetector { has_search: false };
@@ -54,7 +56,9 @@ pub(super) fn stage(
     let gauge = SpaceEstimator::begin(&server.data);
     let panicked =
         |_| ReplicationFailure::Differs("its snapshot met a bug; see the log".to_owned());
-    while let Some(item) = contain_panic("RDB stream", || snapshot.read()).map_err(panicked)?? {
+    while let Some(item) =
+        contain_panic("RDB stream", || snapshot.read_item()).map_err(panicked)??
+    {
         let offset = snapshot.offset();
         if matches!(item, RdbItem::Unsupported(UnsupportedRdbData::SearchIndexes { .. }))
             && let Some(words) = snapshot.unsupported_index_strings()
@@ -74,23 +78,23 @@ pub(super) fn stage(
         }
         flushes.has_search |= matches!(item, RdbItem::Index(_));
         keys.record_item(offset, &item);
-        match check_key(&item).and_then(|()| commands_for(item)) {
+        match check_key(&item).and_then(|()| rdb_item_to_commands(item)) {
             Ok(commands) => commands
                 .iter()
-                .try_for_each(|it| loader.add(&it.packed(), offset))
+                .try_for_each(|it| loader.add(&it.to_resp_bytes(), offset))
                 .map_err(refused)?,
             Err(error) => {
                 check_rejected_commands(&server.config, &[RejectedCommand { offset, error }])?
             }
         }
         if loader.is_full() {
-            match check_flush(
+            match check_apply_result(
                 &server.config,
                 loader.flush(1).map(|it| keys.annotate_rejections(it, 1)),
             ) {
                 Err(ReplicationFailure::Unable(error)) if is_out_of_space(&error) => {
                     drop(loader);
-                    while contain_panic("RDB stream", || snapshot.read())
+                    while contain_panic("RDB stream", || snapshot.read_item())
                         .map_err(panicked)??
                         .is_some()
                     {}
@@ -106,18 +110,20 @@ pub(super) fn stage(
     // Load the index definitions last, because a Redis that once replicated from this server may
     // hold older definitions among its libraries.
     for definition in definitions {
-        let load = definition.to_entry().command(IfExists::Replace);
-        loader.add(&load.packed(), snapshot.offset()).map_err(refused)?;
+        let load = definition.to_entry().restore_command(ConflictPolicy::Replace);
+        loader.add(&load.to_resp_bytes(), snapshot.offset()).map_err(refused)?;
     }
     let database = snapshot.replication_stream_database();
     let total = snapshot.offset();
     input.snapshot_end(length)?;
-    let flushed =
-        check_flush(&server.config, loader.flush(0).map(|it| keys.annotate_rejections(it, 0)));
+    let flushed = check_apply_result(
+        &server.config,
+        loader.flush(0).map(|it| keys.annotate_rejections(it, 0)),
+    );
     let completed = flushed.and_then(|()| {
-        let mut removals = keys.into_removals().into_iter();
-        removals.try_for_each(|it| loader.add(&it.packed(), total)).map_err(refused)?;
-        check_flush(&server.config, loader.flush(0))
+        let mut removals = keys.into_delete_commands().into_iter();
+        removals.try_for_each(|it| loader.add(&it.to_resp_bytes(), total)).map_err(refused)?;
+        check_apply_result(&server.config, loader.flush(0))
     });
     match completed {
         Err(ReplicationFailure::Unable(error)) if is_out_of_space(&error) => {

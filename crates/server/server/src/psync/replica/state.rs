@@ -33,12 +33,12 @@ pub(crate) struct StopSignal {
 }
 
 impl StopSignal {
-    pub fn raise(&self) {
+    pub fn request_stop(&self) {
         *self.is_given.lock() = true;
         self.given.notify_all();
     }
 
-    pub fn is_raised(&self) -> bool {
+    pub fn is_stop_requested(&self) -> bool {
         *self.is_given.lock()
     }
 
@@ -99,13 +99,13 @@ pub(crate) struct MasterStatus {
 impl SourceState {
     pub fn new(source: ReplicaOfAddress, term: Option<Term>) -> SourceState {
         let (masters, failure, end) = Default::default();
-        SourceState { source, masters, failure, end, term, began: clock::monotonic() }
+        SourceState { source, masters, failure, end, term, began: clock::monotonic_now() }
     }
 
     /// Tells the threads of all masters to stop, and closes their connections.
     pub fn stop_master_threads(&self) {
         for master in self.masters.lock().iter() {
-            master.end.raise();
+            master.end.request_stop();
             master.disconnect();
         }
     }
@@ -138,12 +138,12 @@ impl SourceState {
     /// a replica that has been disconnected for too long.
     pub fn link_age(&self) -> Duration {
         let worst = self.min_over_masters(|status| (status.link, status.since));
-        clock::monotonic().saturating_sub(worst.map_or(self.began, |(_, since)| since))
+        clock::monotonic_now().saturating_sub(worst.map_or(self.began, |(_, since)| since))
     }
 
     /// Returns the longest time for which any master has been silent.
     pub fn longest_idle_time(&self) -> Duration {
-        clock::monotonic()
+        clock::monotonic_now()
             .saturating_sub(self.min_over_masters(|it| it.last_read).unwrap_or(self.began))
     }
 
@@ -158,7 +158,7 @@ impl SourceState {
 
 impl Master {
     pub fn new(address: ReplicaOfAddress, slots: String) -> Master {
-        let now = clock::monotonic();
+        let now = clock::monotonic_now();
         let status = MasterStatus {
             address,
             link: LinkState::Broken,
@@ -179,7 +179,7 @@ impl Master {
     pub fn set_link_state(&self, link: LinkState) {
         let mut status = self.status.lock();
         if (status.link == LinkState::Connected) != (link == LinkState::Connected) {
-            status.since = clock::monotonic();
+            status.since = clock::monotonic_now();
         }
         status.link = link;
     }
@@ -212,7 +212,7 @@ pub(crate) struct Replica {
 impl Replica {
     /// Returns whether clients are restricted to reads.
     #[inline]
-    pub fn refuses_writes(&self) -> bool {
+    pub fn is_read_only(&self) -> bool {
         self.refuses_writes.load(Ordering::Relaxed)
     }
 
@@ -235,7 +235,7 @@ impl Replica {
     /// Like [`stop`](Replica::stop), for a caller that already holds the thread lock.
     pub fn stop_locked(&self, thread: &mut Option<JoinHandle<()>>) {
         if let Some(following) = self.source_state() {
-            following.end.raise();
+            following.end.request_stop();
             following.stop_master_threads();
         }
         if let Some(thread) = thread.take() {

@@ -25,7 +25,7 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use aryavarth::limits::MAX_SEGMENT_SIZE;
-use aryavarth::{Effect, Operation, WriteBatch};
+use aryavarth::{Operation, WriteBatch, WriteEffect};
 use aryavarth_keyspace::Data;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_resp::ErrorKind;
@@ -33,7 +33,7 @@ use aryavarth_settings::{LiveConfig, Switch};
 use aryavarth_topology::replacement::ReplacementPhase;
 use aryavarth_topology::reserved::REPLACEMENT;
 use aryavarth_topology::{CHANGES, ELEMENTS, is_staged};
-use aryavarth_write_path::{BatchError, BatchStamper, QueueState};
+use aryavarth_write_path::{BatchError, BatchMarkerWriter, QueueState};
 use parking_lot::Mutex;
 
 use crate::psync::position::{OffsetAccuracy, ReplicationPosition};
@@ -41,7 +41,7 @@ use crate::rdb_files::is_permanent_error;
 
 /// The empty request that precedes each replicated command or transaction. A source cannot send
 /// one, and it gets no reply.
-pub(super) const MARKER: &[u8] = b"*0\r\n";
+pub(super) const COMMAND_BOUNDARY_MARKER: &[u8] = b"*0\r\n";
 /// Batches of at least this many bytes get no position record, because the store accepts a very
 /// large value only at the end of a batch.
 const LONGEST_BATCH: u64 = MAX_SEGMENT_SIZE / 2;
@@ -98,14 +98,15 @@ impl OffsetTracker {
 
     /// Sets the position to store with the batch that commits a dataset replacement. Without this
     /// call, that batch has no position.
-    pub fn expect_snapshot(&self, data: &Data, position: ReplicationPosition) {
+    pub fn set_pending_snapshot_position(&self, data: &Data, position: ReplicationPosition) {
         if self.switch_on(data) {
-            self.entries.lock().of_snapshot = Some(position.downgraded_to(OffsetAccuracy::Begun));
+            self.entries.lock().of_snapshot =
+                Some(position.with_max_accuracy(OffsetAccuracy::Begun));
         }
     }
 
     fn switch_on(&self, data: &Data) -> bool {
-        match data.open_bookkeeping() {
+        match data.open_bookkeeping_keyspace() {
             Ok(()) => self.is_on.store(true, Ordering::Relaxed),
             Err(error) => {
                 tracing::warn!(%error, "failed to store the replication offset: a restart will require a snapshot")
@@ -136,7 +137,7 @@ impl OffsetTracker {
 
     /// Clears the pending positions of a closed connection. None of its commands may still be
     /// running.
-    pub fn end_connection(&self) {
+    pub fn clear_pending_positions(&self) {
         let mut entries = self.entries.lock();
         (entries.expected, entries.running, entries.of_snapshot) = Default::default();
         self.is_stopped.store(false, Ordering::Relaxed);
@@ -144,7 +145,7 @@ impl OffsetTracker {
 
     /// Returns whether the persisted position is out of date, not counting trailing commands that
     /// wrote nothing.
-    pub fn is_store_outdated(&self) -> bool {
+    pub fn is_stored_position_stale(&self) -> bool {
         let entries = self.entries.lock();
         let fit = |position: &Option<ReplicationPosition>| position.as_ref().map(|it| it.fit);
         entries.is_unstored || fit(&entries.position) != fit(&entries.accepted)
@@ -171,7 +172,7 @@ impl OffsetTracker {
 
 /// Methods called while the server executes the replicated commands.
 impl OffsetTracker {
-    /// Handles a [`MARKER`], which ends the previous command or transaction and starts the next.
+    /// Handles a [`COMMAND_BOUNDARY_MARKER`], which ends the previous command or transaction and starts the next.
     pub fn begin_next_command(&self) {
         let mut entries = self.entries.lock();
         self.advance(&mut entries);
@@ -180,7 +181,7 @@ impl OffsetTracker {
 
     /// Advances the position after a replicated command has added its effects to the open batch of
     /// `queue`.
-    pub fn record_run(&self, queue: &QueueState) {
+    pub fn record_executed_command(&self, queue: &QueueState) {
         let mut entries = self.entries.lock();
         entries.has_effects |= queue.open_batch_size().0 > 0;
         self.pass_writer(&mut entries);
@@ -193,7 +194,7 @@ impl OffsetTracker {
             // The open batch does not contain this command, so propose it before advancing the
             // position. An error can be ignored here, because it is reported to that batch's
             // writers.
-            let _ = queue.make_room();
+            let _ = queue.flush_for_large_command();
             let mut entries = self.entries.lock();
             entries.has_effects = true;
             self.pass_writer(&mut entries);
@@ -254,7 +255,7 @@ impl Entries {
     }
 }
 
-impl BatchStamper for OffsetTracker {
+impl BatchMarkerWriter for OffsetTracker {
     fn stamp(&self, batch: &mut WriteBatch) {
         if !self.is_on.load(Ordering::Relaxed) {
             return;
@@ -263,7 +264,7 @@ impl BatchStamper for OffsetTracker {
         if batch.operations().next().is_some_and(commits_replacement) {
             entries.position = entries.of_snapshot.clone();
             if entries.position.is_none() {
-                ReplicationPosition::add_removal(batch);
+                ReplicationPosition::add_delete_to_batch(batch);
             }
             entries.has_effects = true;
         } else if !entries.has_effects && batch.operations().any(changes_keys) {
@@ -297,7 +298,7 @@ impl BatchStamper for OffsetTracker {
 }
 
 fn commits_replacement(operation: Operation<'_>) -> bool {
-    let Effect::Set { value, .. } = operation.effect else { return false };
+    let WriteEffect::Set { value, .. } = operation.effect else { return false };
     operation.key == REPLACEMENT
         && ReplacementPhase::from_marker(value) == Some(ReplacementPhase::Removing)
 }

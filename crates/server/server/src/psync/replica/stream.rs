@@ -9,12 +9,14 @@ use aryavarth_types::append_only::AofCommandReader;
 use aryavarth_types::integer;
 
 use super::Master;
-use super::follow::{ReplicationFailure, check_flush};
+use super::follow::{ReplicationFailure, check_apply_result};
 use super::link::{HeartbeatKind, MasterConnection};
-use super::round::ReplicationRound;
-use super::stored_offset::{MARKER, OffsetTracker};
+use super::round::ReplicationAttempt;
+use super::stored_offset::{COMMAND_BOUNDARY_MARKER, OffsetTracker};
 use crate::psync::position::{OffsetAccuracy, ReplicationPosition};
-use crate::rdb_files::{CommandApplier, IndexFlushDetector, drop_indexes_except, memory_for_input};
+use crate::rdb_files::{
+    CommandApplier, IndexFlushDetector, drop_indexes_except, input_memory_limit,
+};
 use crate::server::Server;
 
 /// The encoded prefix of `REPLCONF GETACK *`, with which the source requests an acknowledgement.
@@ -51,7 +53,7 @@ impl<'s> MasterStream<'s> {
     /// Creates a reader for the stream of `master`, where `number` is its index among the source's
     /// masters.
     pub fn new(
-        round: &'s ReplicationRound<'s>,
+        round: &'s ReplicationAttempt<'s>,
         (master, number): (&'s Master, usize),
         input: MasterConnection,
         mut applier: CommandApplier<'s>,
@@ -64,11 +66,11 @@ impl<'s> MasterStream<'s> {
             ledger: round.offset_tracker(),
             number_in_cluster: (round.masters > 1).then_some(number),
             commands: AofCommandReader::new(input, position.offset)
-                .with_memory_limit(memory_for_input()),
+                .with_memory_limit(input_memory_limit()),
             applier,
             sent: position.offset,
             position,
-            stored_at: clock::monotonic(),
+            stored_at: clock::monotonic_now(),
         }
     }
 
@@ -95,11 +97,11 @@ impl<'s> MasterStream<'s> {
         // Flush the initial `SELECT`, to verify that the database exists before any write follows.
         self.flush(0)?;
         // The master sends commands only after the first acknowledgement.
-        self.commands.source().get_mut().send_heartbeat()?;
+        self.commands.get_mut().get_mut().send_heartbeat()?;
         loop {
-            if self.commands.source().buffer().is_empty() {
+            if self.commands.get_mut().buffer().is_empty() {
                 self.flush(0)?;
-                self.commands.source().get_mut().record_applied();
+                self.commands.get_mut().get_mut().record_applied();
             } else if self.applier.is_full() {
                 self.flush(1)?;
             }
@@ -114,7 +116,7 @@ impl<'s> MasterStream<'s> {
             if matches!(demand, Demand::Acknowledgement) {
                 // `WAIT` at the source counts this server only when its writes are durable here.
                 self.flush(0)?;
-                self.commands.source().get_mut().send_heartbeat()?;
+                self.commands.get_mut().get_mut().send_heartbeat()?;
             }
         }
     }
@@ -128,9 +130,9 @@ impl<'s> MasterStream<'s> {
         let mut end = ReplicationPosition { fit: OffsetAccuracy::Exact, ..position.clone() };
         applier.add_encoded_commands(position.offset, |batch| {
             let before = batch.len();
-            batch.extend_from_slice(if ledger.is_some() { MARKER } else { &[] });
+            batch.extend_from_slice(if ledger.is_some() { COMMAND_BOUNDARY_MARKER } else { &[] });
             let start = batch.len();
-            let count = match commands.read(batch) {
+            let count = match commands.read_next_command(batch) {
                 Ok(0) => Err(io::Error::from(io::ErrorKind::UnexpectedEof).into()),
                 read => read.map_err(ReplicationFailure::from),
             };
@@ -158,20 +160,22 @@ impl<'s> MasterStream<'s> {
 
     /// Sends the batch, and waits until at most `in_flight` batches remain unapplied.
     fn flush(&mut self, in_flight: usize) -> Result<(), ReplicationFailure> {
-        check_flush(&self.server.config, self.applier.flush(in_flight))?;
+        check_apply_result(&self.server.config, self.applier.flush(in_flight))?;
         let applied = if in_flight == 0 { self.position.offset } else { self.sent };
         self.sent = self.position.offset;
         if let Some(ledger) = self.ledger.filter(|_| in_flight == 0) {
             ledger.record_success(self.position);
-            let now = clock::monotonic();
-            if ledger.is_store_outdated() || now.saturating_sub(self.stored_at) >= STORE_INTERVAL {
+            let now = clock::monotonic_now();
+            if ledger.is_stored_position_stale()
+                || now.saturating_sub(self.stored_at) >= STORE_INTERVAL
+            {
                 ledger.persist_position(&self.server.data);
                 self.stored_at = now;
             }
         }
         self.server.primary.feed.record_applied_offset(applied);
         self.master.status.lock().offset = Some(applied);
-        self.commands.source().get_mut().set_heartbeat(HeartbeatKind::Offset(applied));
+        self.commands.get_mut().get_mut().set_heartbeat(HeartbeatKind::Offset(applied));
         Ok(())
     }
 }

@@ -56,7 +56,7 @@ pub(crate) fn start(server: &Arc<Server>) -> io::Result<JoinHandle<()>> {
         let Some(cluster) = &server.cluster else { return };
         let leadership = Leadership::new(cluster);
         let mut supervisor = Supervisor { server: &server, cluster, leadership, duty: None };
-        while !server.data.shutdown().is_requested_within(supervisor.step()) {}
+        while !server.data.shutdown_signal().wait_timeout(supervisor.step()) {}
         server.replica.stop();
     })
 }
@@ -70,7 +70,7 @@ pub(super) fn replica_of(
     cluster: &ClusterHandle,
     order: &ReplicaOfAction,
 ) -> CommandResult {
-    cluster_mark::update(cluster, |old| match (old, order.clone()) {
+    cluster_mark::update_replicaof_marker(cluster, |old| match (old, order.clone()) {
         (Some(_), ReplicaOfAction::EndIfWhole)
             if replacement::is_running(server.cluster.as_deref(), &server.loading) =>
         {
@@ -87,18 +87,18 @@ pub(super) fn replica_of(
             Ok(Some(ReplicaOfMarker { source, pace: CatchUpState::Behind }))
         }
     })?;
-    let deadline = clock::monotonic() + TIMEOUT;
+    let deadline = clock::monotonic_now() + TIMEOUT;
     let has_effect = || match order {
         ReplicaOfAction::Follow(source) => {
             let following = server.replica.source_state();
-            server.replica.refuses_writes() && following.is_none_or(|it| it.source == *source)
+            server.replica.is_read_only() && following.is_none_or(|it| it.source == *source)
         }
         ReplicaOfAction::End | ReplicaOfAction::EndIfWhole => {
-            !server.replica.refuses_writes() && ReplicaOfMarker::from_cluster(cluster).is_none()
+            !server.replica.is_read_only() && ReplicaOfMarker::from_cluster(cluster).is_none()
         }
     };
     while !has_effect() {
-        if clock::monotonic() >= deadline || server.data.shutdown().is_requested_within(TICK) {
+        if clock::monotonic_now() >= deadline || server.data.shutdown_signal().wait_timeout(TICK) {
             return Err(PENDING);
         }
     }
@@ -111,7 +111,7 @@ impl Supervisor<'_> {
     fn step(&mut self) -> Duration {
         let server = self.server;
         let Some(shared) = ReplicaOfMarker::from_cluster(self.cluster) else {
-            if server.replica.refuses_writes() {
+            if server.replica.is_read_only() {
                 self.assign(None);
                 super::accept_writes(&server.data, &server.replica);
                 tracing::info!("replication stopped: clients can write");
@@ -121,7 +121,7 @@ impl Supervisor<'_> {
         let term = self.leadership.term();
         let duty = term.filter(|_| shared.pace != CatchUpState::Ending);
         self.assign(duty.map(|term| (shared.source.clone(), term)));
-        if !server.replica.refuses_writes() {
+        if !server.replica.is_read_only() {
             expiry::freeze_clock(&server.data);
             super::refuse_writes(&server.replica, &server.clients, &server.workers, &shared.source);
         }
@@ -129,7 +129,7 @@ impl Supervisor<'_> {
             (Some(_), CatchUpState::Ending) => self.end(&shared),
             (Some(_), _) => self.report_pace(&shared),
             (None, CatchUpState::CaughtUp) => {
-                expiry::advance_with_margin(&server.data);
+                expiry::advance_follower_expiry_clock(&server.data);
                 Ok(())
             }
             (None, _) => Ok(()),
@@ -169,7 +169,7 @@ impl Supervisor<'_> {
         if pace == shared.pace {
             return Ok(());
         }
-        cluster_mark::update(self.cluster, |old| {
+        cluster_mark::update_replicaof_marker(self.cluster, |old| {
             Ok(old.map(|old| if old == *shared { ReplicaOfMarker { pace, ..old } } else { old }))
         })
     }
@@ -182,6 +182,8 @@ impl Supervisor<'_> {
         if replacement::is_running(self.server.cluster.as_deref(), &self.server.loading) {
             return Ok(());
         }
-        cluster_mark::update(self.cluster, |old| Ok(old.filter(|old| old != shared)))
+        cluster_mark::update_replicaof_marker(self.cluster, |old| {
+            Ok(old.filter(|old| old != shared))
+        })
     }
 }

@@ -5,21 +5,21 @@ use aryavarth_acl::LogContext;
 use aryavarth_acl::spec::flags::Categories;
 use aryavarth_acl::spec::flags::Flags;
 use aryavarth_acl::spec::{CommandSpec, SpecialCommand};
-use aryavarth_base::containment::without_containment;
+use aryavarth_base::containment::without_panic_containment;
 use aryavarth_keyspace::error::{
     CommandError, CommandResult, NO_MEMORY, NO_REPLICAS, RESERVED_KEY_ERROR, RestartReason,
 };
 use aryavarth_keyspace::handles::access::ReadSource;
 use aryavarth_keyspace::handles::context::CommandMode;
-use aryavarth_keyspace::write_lock::lock_records;
-use aryavarth_lua::{Flags as ScriptFlags, Host, LogLevel, Random, RunError, ScriptControl};
+use aryavarth_keyspace::write_lock::acquire_apply_lock;
+use aryavarth_lua::{Flags as ScriptFlags, Host, LogLevel, RunError, ScriptControl, ScriptRng};
 use aryavarth_node::reserved;
 use aryavarth_resp::{Args, OwnedRequest, Reply};
 use aryavarth_topology::Slot;
-use aryavarth_write_path::BatchNote;
+use aryavarth_write_path::BatchAnnotation;
 
 use super::{BEFORE_KEYS, Invocation};
-use crate::run::unit::TimeAllowance;
+use crate::run::unit::ExecutionTimeBudget;
 use crate::run::{ResolvedCommand, Resolver, ServerContext, denial};
 use crate::scripting::running::RunningScript;
 
@@ -60,7 +60,7 @@ pub(super) struct ScriptHost<'h, 'c, 's> {
     mode: CommandMode,
     /// The handle through which the script can be killed, or `None` while it runs on a worker.
     running: Option<&'h RunningScript>,
-    allowance: TimeAllowance,
+    allowance: ExecutionTimeBudget,
     checks_on_worker: u32,
     resolver: Resolver,
     has_written: bool,
@@ -90,8 +90,8 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
             mode,
             running,
             allowance: match mode {
-                CommandMode::Single => TimeAllowance::SCRIPT,
-                CommandMode::Transaction => TimeAllowance::SCRIPT_IN_TRANSACTION,
+                CommandMode::Single => ExecutionTimeBudget::SCRIPT,
+                CommandMode::Transaction => ExecutionTimeBudget::SCRIPT_IN_TRANSACTION,
             },
             checks_on_worker: 0,
             resolver,
@@ -175,8 +175,8 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
     fn admit(&mut self, args: Args<'_>) -> Result<ResolvedCommand, CommandError> {
         let (spec, handler) = (self.resolver)(args).ok_or(UNKNOWN)?;
         let checked = self.examine(spec, args);
-        if checked.is_err() && self.cx.turn.access.is_new_event() {
-            self.cx.turn.stats.command(spec.id).record_rejection();
+        if checked.is_err() && self.cx.turn.access.register_stats_event() {
+            self.cx.turn.stats.command_stats(spec.id).record_rejection();
         }
         checked.map(|()| (spec, handler))
     }
@@ -204,7 +204,9 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
             self.check_writable()?;
         }
         if writes && !self.has_written {
-            if self.cx.server().lacks_replicas() && !self.cx.session.request_origin().is_trusted() {
+            if self.cx.server().has_too_few_replicas()
+                && !self.cx.session.request_origin().is_trusted()
+            {
                 return Err(NO_REPLICAS);
             }
             let grows = spec.flags.contains(Flags::DENYOOM) && !self.rights.ignores_data_limit;
@@ -213,14 +215,14 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
             if grows && is_refused {
                 return Err(self.cx.server().data.oom_error());
             }
-            let state = self.cx.queue();
-            let refusal = if grows { state.growth_error() } else { state.fence_error() };
+            let state = self.cx.lock_write_queue();
+            let refusal = if grows { state.write_admission_error() } else { state.fence_error() };
             refusal.map_or(Ok(()), |error| Err(CommandError::from(error)))?;
         }
         if writes {
             self.charge_notes()?;
         }
-        spec.keys(&args).try_for_each(|key| self.check_key(&args[key]))
+        spec.key_indexes(&args).try_for_each(|key| self.check_key(&args[key]))
     }
 
     /// Checks that the server still accepts writes. If it has become a replica while the script was
@@ -228,9 +230,9 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
     /// role change between their writes.
     fn check_writable(&mut self) -> CommandResult {
         self.cx.server().check_writable(self.cx.session.request_origin()).map_err(|error| {
-            let has_own_batch =
-                !self.cx.turn.unit.is_on_worker() && self.cx.queue().open_batch_size().0 > 0;
-            if self.has_written || has_own_batch { error.into_limit() } else { error }
+            let has_own_batch = !self.cx.turn.unit.is_on_worker()
+                && self.cx.lock_write_queue().open_batch_size().0 > 0;
+            if self.has_written || has_own_batch { error.into_limit_error() } else { error }
         })
     }
 
@@ -239,10 +241,10 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
     /// The batch size limit does not bound this memory. Each notification holds a copy of the key,
     /// whereas the write of a collection element stays small even if the key is long.
     fn charge_notes(&mut self) -> CommandResult {
-        let notes = self.cx.queue().notes();
+        let notes = self.cx.lock_write_queue().annotations();
         let count = notes.len();
         let new = notes.get(self.charged_notes.unwrap_or(count)..).unwrap_or_default();
-        let bytes = new.iter().map(BatchNote::size).sum();
+        let bytes = new.iter().map(BatchAnnotation::size).sum();
         if !self.cx.turn.unit.memory_charge().try_charge(bytes) {
             return Err(NO_MEMORY);
         }
@@ -263,8 +265,8 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
             return Ok(());
         };
         let denied = denial.message(session.user(), spec);
-        if self.cx.turn.access.is_new_event() {
-            denial::record(&server.acl, session, (spec, args), denial, LogContext::Lua);
+        if self.cx.turn.access.register_stats_event() {
+            denial::log_acl_denial(&server.acl, session, (spec, args), denial, LogContext::Lua);
         }
         let why = denied.strip_prefix("NOPERM ").unwrap_or(&denied);
         Err(CommandError::from_reason(format!("ACL failure in script: {why}")))
@@ -276,9 +278,9 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         if self.cx.turn.unit.is_on_worker() && spec.categories.contains(Categories::SEARCH) {
             return true;
         }
-        let locks = self.cx.queue().locks();
+        let locks = self.cx.lock_write_queue().locks();
         let is_locked = |key: &&[u8]| locks.is_key_locked(key);
-        locks.any_held()
+        locks.has_held_locks()
             && (spec.writes_all_keys() || spec.keys_to_write(args).iter().any(is_locked))
     }
 
@@ -292,7 +294,7 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         if !server.data.is_sharded() {
             return Ok(());
         }
-        if !self.rights.has_keys || server.data.queue_of(key) != self.cx.call.queue_id {
+        if !self.rights.has_keys || server.data.queue_for_key(key) != self.cx.call.queue_id {
             return Err(NOT_LOCAL);
         }
         match self.rights.slot {
@@ -325,10 +327,10 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
         let queue_id = self.cx.call.queue_id;
         let cx = &mut *self.cx;
         let is_on_own_thread = !cx.turn.unit.is_on_worker();
-        if is_on_own_thread && cx.turn.access.source() == ReadSource::Follower {
+        if is_on_own_thread && cx.turn.access.read_source() == ReadSource::Follower {
             cx.turn
                 .access
-                .hold_records_lock(Some(lock_records(cx.turn.server.data.cluster(), queue_id)?));
+                .set_apply_lock(Some(acquire_apply_lock(cx.turn.server.data.cluster(), queue_id)?));
         }
         cx.time_nested_command(spec, args, |cx| {
             if !is_on_own_thread {
@@ -337,17 +339,17 @@ impl<'h, 'c, 's> ScriptHost<'h, 'c, 's> {
             // The script needs the whole reply, however long it is.
             let call = cx.session.begin_script_call();
             cx.turn.runs_script = true;
-            cx.turn.access.claim_at_least(if may_store {
+            cx.turn.access.allow_reserved_disk_space(if may_store {
                 SpaceClaim::Update
             } else {
                 SpaceClaim::Growth
             });
             let result = cx.run_nested_command((spec, handler), args, reply);
-            cx.turn.access.claim_at_least(SpaceClaim::Growth);
+            cx.turn.access.allow_reserved_disk_space(SpaceClaim::Growth);
             cx.turn.runs_script = false;
             cx.session.end_script_call(call);
             if is_on_own_thread {
-                cx.turn.access.hold_records_lock(None);
+                cx.turn.access.set_apply_lock(None);
             }
             result
         })
@@ -362,7 +364,7 @@ impl Host for ScriptHost<'_, '_, '_> {
         self.count_error();
         let args = words.args();
         let start = reply.buffer().len();
-        let result = without_containment(|| {
+        let result = without_panic_containment(|| {
             self.admit(args).and_then(|entry| self.perform(entry, args, reply))
         });
         if let Err(error) = result {
@@ -383,7 +385,7 @@ impl Host for ScriptHost<'_, '_, '_> {
     }
 
     fn log(&mut self, level: LogLevel, message: &str) {
-        if self.stop.is_some() || !self.cx.turn.access.is_new_event() {
+        if self.stop.is_some() || !self.cx.turn.access.register_stats_event() {
             return;
         }
         match level {
@@ -403,7 +405,7 @@ impl Host for ScriptHost<'_, '_, '_> {
 
     fn check_time(&mut self) -> ScriptControl {
         if self.stop.is_none() {
-            let checked = without_containment(|| {
+            let checked = without_panic_containment(|| {
                 self.check_killed().and_then(|()| self.cx.check_limits(&mut self.allowance))
             });
             self.stop = checked.err();
@@ -415,7 +417,7 @@ impl Host for ScriptHost<'_, '_, '_> {
         if self.cx.turn.unit.is_on_worker() { LONGEST_ON_WORKER } else { usize::MAX }
     }
 
-    fn random(&self) -> &Random {
+    fn random(&self) -> &ScriptRng {
         &self.cx.turn.server.scripting.random
     }
 }

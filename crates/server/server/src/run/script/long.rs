@@ -16,7 +16,7 @@ use aryavarth_write_path::QueueId;
 
 use super::{Invocation, Program};
 use crate::jobs::Job;
-use crate::run::off_worker::{self, Isolation, LockPlan, LockScope, MovedUnit};
+use crate::run::off_worker::{self, Isolation, LockPlan, LockScope, OffloadedRequest};
 use crate::run::{Resolver, ServerContext};
 use crate::server::Server;
 
@@ -29,7 +29,7 @@ struct LongScript {
 }
 
 /// Starts a program on another thread, while the connection waits.
-pub(super) fn start(
+pub(super) fn offload_script(
     cx: &mut ServerContext<'_, '_>,
     program: Program,
     (args, keys): (Args<'_>, usize),
@@ -38,10 +38,10 @@ pub(super) fn start(
 ) -> CommandResult {
     let request = SharedRequest::new(args, cx.turn.received);
     let long = LongScript { program, request, keys, resolver };
-    off_worker::start(cx, long, reply)
+    off_worker::offload_request(cx, long, reply)
 }
 
-impl MovedUnit for LongScript {
+impl OffloadedRequest for LongScript {
     const MODE: CommandMode = CommandMode::Transaction;
     const LOCK_ERROR: Option<CommandError> = Some(SCRIPT_NOT_RUN);
 

@@ -15,19 +15,19 @@ use std::sync::{Arc, Weak};
 
 use aryavarth_acl::spec::flags::{Categories, Flags};
 use aryavarth_connections::session::detached::DetachedSession;
-use aryavarth_connections::session::loan::SessionLoan;
+use aryavarth_connections::session::loan::SharedSessionHandle;
 use aryavarth_connections::session::watched_keys::WatchedKeys;
 use aryavarth_connections::session::{Session, Transaction};
 use aryavarth_keyspace::Data;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
 use aryavarth_keyspace::handles::context::CommandMode;
-use aryavarth_keyspace::handles::work::exceed_worker_limits;
+use aryavarth_keyspace::handles::work::exceeds_worker_limits;
 use aryavarth_resp::Reply;
 use aryavarth_write_path::{QueueId, WatchFlag};
 
 use super::are_unchanged;
 use crate::jobs::Job;
-use crate::run::off_worker::{self, Isolation, LockPlan, LockScope, MovedUnit};
+use crate::run::off_worker::{self, Isolation, LockPlan, LockScope, OffloadedRequest};
 use crate::run::{Resolver, ServerContext};
 use crate::server::Server;
 
@@ -36,7 +36,7 @@ struct LongTransaction {
     resolver: Resolver,
     watched: (WatchedKeys, WatchFlag),
     /// The session borrowed from the connection, or `None` once it has been returned.
-    loan: Option<SessionLoan>,
+    loan: Option<SharedSessionHandle>,
     server: Weak<Server>,
 }
 
@@ -45,15 +45,15 @@ impl Drop for LongTransaction {
     fn drop(&mut self) {
         let Some(server) = self.server.upgrade() else { return };
         server.unwatch(std::mem::take(&mut self.watched));
-        if let Some(mut session) = self.loan.take().and_then(SessionLoan::end) {
+        if let Some(mut session) = self.loan.take().and_then(SharedSessionHandle::release) {
             server.clean_up_session(&mut session);
         }
     }
 }
 
 /// Returns whether a transaction runs on another thread because its requests are large.
-pub(crate) fn is_long(transaction: &Transaction) -> bool {
-    exceed_worker_limits(transaction.commands().map(|(_, args)| args))
+pub(crate) fn has_large_requests(transaction: &Transaction) -> bool {
+    exceeds_worker_limits(transaction.commands().map(|(_, args)| args))
         && can_be_offloaded(transaction)
 }
 
@@ -67,20 +67,20 @@ pub(super) fn can_be_offloaded(transaction: &Transaction) -> bool {
 }
 
 /// Starts a transaction on another thread while the connection waits.
-pub(super) fn start(
+pub(super) fn offload_transaction(
     cx: &mut ServerContext<'_, '_>,
     transaction: Transaction,
     resolver: Resolver,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let watched = cx.session.take_watched();
-    let loan = Some(cx.session.lend());
+    let watched = cx.session.take_watched_keys();
+    let loan = Some(cx.session.share_state());
     let server = Arc::downgrade(cx.server());
     let long = LongTransaction { transaction, resolver, watched, loan, server };
-    off_worker::start(cx, long, reply)
+    off_worker::offload_request(cx, long, reply)
 }
 
-impl MovedUnit for LongTransaction {
+impl OffloadedRequest for LongTransaction {
     const MODE: CommandMode = CommandMode::Transaction;
 
     fn locks(&self, _: &Data, _: QueueId) -> LockPlan {

@@ -8,7 +8,7 @@
 //! `REPLICAOF` waits for the old source's writes, so it must hold neither a worker nor a queue. The
 //! other commands use no keys and need no lock.
 
-use aryavarth_acl::spec::{CommandSpec, Properties, SpecialCommand};
+use aryavarth_acl::spec::{CommandProperties, CommandSpec, SpecialCommand};
 use aryavarth_connections::session::Transaction;
 use aryavarth_keyspace::Data;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
@@ -16,10 +16,10 @@ use aryavarth_keyspace::handles::context::CommandMode;
 use aryavarth_resp::Reply;
 use aryavarth_write_path::QueueId;
 
-use super::{aborted, run_all};
+use super::{exec_abort_error, run_all};
 use crate::jobs::Job;
 use crate::psync::replica::{ReplicaOfAddress, sentinels};
-use crate::run::off_worker::{self, LockPlan, MovedUnit};
+use crate::run::off_worker::{self, LockPlan, OffloadedRequest};
 use crate::run::{Resolver, ServerContext};
 use crate::server::Server;
 
@@ -31,20 +31,21 @@ fn changes_role(spec: &CommandSpec) -> bool {
 /// accompany it.
 pub(super) fn is_role_change(transaction: &Transaction) -> bool {
     let is_companion = |spec: &CommandSpec| {
-        spec.has(Properties::NEEDS_NO_KEY_LOCK) && !spec.has(Properties::MANAGES_USERS)
+        spec.has_property(CommandProperties::NEEDS_NO_KEY_LOCK)
+            && !spec.has_property(CommandProperties::MANAGES_USERS)
     };
     transaction.commands().any(|(spec, _)| changes_role(spec))
         && transaction.commands().all(|(spec, _)| changes_role(spec) || is_companion(spec))
 }
 
 /// Starts the role change on another thread while the connection waits.
-pub(super) fn start(
+pub(super) fn start_role_change(
     cx: &mut ServerContext<'_, '_>,
     transaction: Transaction,
     resolver: Resolver,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    off_worker::start(cx, RoleChange { transaction, resolver }, reply)
+    off_worker::offload_request(cx, RoleChange { transaction, resolver }, reply)
 }
 
 /// A transaction for which [`is_role_change`] holds.
@@ -53,7 +54,7 @@ struct RoleChange {
     resolver: Resolver,
 }
 
-impl MovedUnit for RoleChange {
+impl OffloadedRequest for RoleChange {
     const MODE: CommandMode = CommandMode::Transaction;
 
     fn locks(&self, _: &Data, _: QueueId) -> LockPlan {
@@ -73,13 +74,13 @@ impl MovedUnit for RoleChange {
     fn prepare(&self, server: &Server) -> CommandResult {
         let cluster = server.cluster.as_deref();
         for source in new_sources(&self.transaction) {
-            sentinels::check_reassignment(
+            sentinels::check_master_change(
                 cluster,
                 (&*server.replica, &*server.primary.feed),
                 &server.config,
                 &source,
             )
-            .map_err(aborted)?;
+            .map_err(exec_abort_error)?;
         }
         Ok(())
     }

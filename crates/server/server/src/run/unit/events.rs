@@ -14,18 +14,18 @@ use aryavarth_topology::Database;
 const MAX_HELD: usize = 1 << 20;
 
 thread_local! {
-    static HELD: RefCell<Option<HeldKeyspaceEvents>> = const { RefCell::new(None) };
+    static HELD: RefCell<Option<BufferedKeyspaceEvents>> = const { RefCell::new(None) };
 }
 
 type Event = (KeyEvents, &'static str, Database, Box<[u8]>);
 
 #[derive(Default)]
-pub(crate) struct HeldKeyspaceEvents {
+pub(crate) struct BufferedKeyspaceEvents {
     events: Vec<Event>,
     bytes: usize,
 }
 
-impl HeldKeyspaceEvents {
+impl BufferedKeyspaceEvents {
     pub(super) fn send(&mut self, notifier: &Notifier) {
         for (class, event, database, key) in self.events.drain(..) {
             notifier.notify(class, event, database, &key);
@@ -36,10 +36,10 @@ impl HeldKeyspaceEvents {
 /// Runs `work` and returns the events that it produced, if any. In a nested call, they are left for
 /// the outer call.
 #[inline]
-pub(super) fn capture_events<R>(work: impl FnOnce() -> R) -> (R, Option<HeldKeyspaceEvents>) {
+pub(super) fn capture_events<R>(work: impl FnOnce() -> R) -> (R, Option<BufferedKeyspaceEvents>) {
     let is_nested = HELD.with_borrow(Option::is_some);
     if !is_nested {
-        HELD.set(Some(HeldKeyspaceEvents::default()));
+        HELD.set(Some(BufferedKeyspaceEvents::default()));
     }
     let result = work();
     let held = if is_nested { None } else { HELD.take() };

@@ -50,7 +50,7 @@ impl DedicatedThreadState {
         DedicatedThreadState {
             before: thread_user_time(),
             used: Duration::ZERO,
-            read_at: clock::monotonic(),
+            read_at: clock::monotonic_now(),
             is_busy: false,
             has_killed_script: false,
             catalog: None,
@@ -58,7 +58,7 @@ impl DedicatedThreadState {
     }
 
     fn cpu_time(&mut self) -> Duration {
-        let now = clock::monotonic();
+        let now = clock::monotonic_now();
         if now.saturating_sub(self.read_at) >= READING_INTERVAL {
             self.read_at = now;
             self.used = thread_user_time().saturating_sub(self.before);
@@ -69,7 +69,7 @@ impl DedicatedThreadState {
 
 /// The time budget of a script or transaction. Timing starts at the first command or check, which
 /// saves a clock read.
-pub(crate) struct TimeAllowance {
+pub(crate) struct ExecutionTimeBudget {
     user: User,
     since: Option<Duration>,
 }
@@ -81,11 +81,12 @@ enum User {
     Transaction,
 }
 
-impl TimeAllowance {
-    pub const SCRIPT: TimeAllowance = TimeAllowance { user: User::Script, since: None };
-    pub const SCRIPT_IN_TRANSACTION: TimeAllowance =
-        TimeAllowance { user: User::ScriptInTransaction, since: None };
-    pub const TRANSACTION: TimeAllowance = TimeAllowance { user: User::Transaction, since: None };
+impl ExecutionTimeBudget {
+    pub const SCRIPT: ExecutionTimeBudget = ExecutionTimeBudget { user: User::Script, since: None };
+    pub const SCRIPT_IN_TRANSACTION: ExecutionTimeBudget =
+        ExecutionTimeBudget { user: User::ScriptInTransaction, since: None };
+    pub const TRANSACTION: ExecutionTimeBudget =
+        ExecutionTimeBudget { user: User::Transaction, since: None };
 
     /// Starts timing at the monotonic time `now`, unless it has already started. Called before each
     /// command on a worker.
@@ -117,7 +118,7 @@ impl UnitOfWork<'_> {
         self.thread.iter_mut().for_each(|thread| thread.has_killed_script = true);
     }
 
-    pub fn admit_script(&self) -> CommandResult {
+    pub fn check_script_allowed(&self) -> CommandResult {
         match &self.thread {
             Some(thread) if thread.has_killed_script => Err(AFTER_KILL),
             _ => Ok(()),
@@ -131,11 +132,11 @@ impl ServerContext<'_, '_> {
     ///
     /// # Errors
     /// Returns the reason why the request must be rolled back.
-    pub(crate) fn check_limits(&mut self, allowance: &mut TimeAllowance) -> CommandResult {
+    pub(crate) fn check_limits(&mut self, allowance: &mut ExecutionTimeBudget) -> CommandResult {
         let server = self.server();
         self.data_context().work_budget().check_client_alive()?;
         let Some(thread) = &mut self.turn.unit.thread else {
-            let is_over = allowance.used_at(clock::monotonic()) > allowance.on_worker();
+            let is_over = allowance.used_at(clock::monotonic_now()) > allowance.on_worker();
             return if is_over { Err(RestartReason::OtherThread.into()) } else { Ok(()) };
         };
         let used = thread.cpu_time();
@@ -146,16 +147,16 @@ impl ServerContext<'_, '_> {
         self.turn.access.with_paused_reader(|| {
             if !thread.is_busy && threshold.is_some_and(|threshold| used >= threshold) {
                 thread.is_busy = true;
-                server.data.declare_busy(queue_id);
+                server.data.mark_queue_busy(queue_id);
             }
         });
         // The request writes nothing until it finishes, so a shutdown or leadership transfer can
         // simply abort it.
-        if server.data.shutdown().is_closing() {
+        if server.data.shutdown_signal().is_closing() {
             return Err(ENDING);
         }
         if let (ReadSource::Leader(term), Some(cluster)) =
-            (self.turn.access.source(), &server.cluster)
+            (self.turn.access.read_source(), &server.cluster)
             && cluster.shards.get(queue_id.shard()).has_lost_leadership(term)
         {
             return Err(LEADERSHIP_LOST);
@@ -174,7 +175,7 @@ mod tests {
 
     #[test]
     fn a_script_in_a_transaction_always_has_a_time_limit() {
-        let allowance = TimeAllowance::SCRIPT_IN_TRANSACTION;
+        let allowance = ExecutionTimeBudget::SCRIPT_IN_TRANSACTION;
         let threshold = Duration::from_millis(20);
         assert_eq!(allowance.on_own_thread(Some(threshold)), threshold);
         assert_eq!(allowance.on_own_thread(None), Duration::from_secs(5));

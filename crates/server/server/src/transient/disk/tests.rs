@@ -10,7 +10,7 @@ use super::*;
 const KEYS: u32 = 40;
 
 fn options(disk: Arc<dyn Disk>) -> Options {
-    Options::tiny().durability(Durability::Os).disk(disk)
+    Options::tiny_for_tests().durability(Durability::Os).disk(disk)
 }
 
 fn filled() -> (SimDisk, Arc<TransientDisk>, KvStore) {
@@ -95,7 +95,7 @@ fn files_continue_in_memory_while_the_volume_is_full() {
     real.set_capacity(0);
     write(&store, 50);
     real.set_capacity(1 << 30);
-    disk.claim_folder().unwrap();
+    disk.create_and_lock_directory().unwrap();
     disk.copy_files(&|| Ok(())).unwrap();
     store.sync().unwrap();
     assert_has(&after_power_cut(&real), 50);
@@ -126,7 +126,7 @@ fn a_write_and_a_read_can_span_the_volume_and_the_memory() {
 #[test]
 fn the_copies_have_the_writes_before_during_and_after_the_copy() {
     let (real, disk, store) = filled();
-    disk.claim_folder().unwrap();
+    disk.create_and_lock_directory().unwrap();
     let (copied, round) = copy_beside_writes(&disk, &store);
     copied.unwrap();
     store.sync().unwrap();
@@ -141,7 +141,7 @@ fn the_copies_have_the_writes_before_during_and_after_the_copy() {
 fn an_io_error_during_the_copy_fails_no_write_and_leaves_no_files() {
     for call in 1.. {
         let (real, disk, store) = filled();
-        disk.claim_folder().unwrap();
+        disk.create_and_lock_directory().unwrap();
         let failing = real.calls() + call;
         real.fail_at(failing, Fault::DeviceError);
         let (copied, round) = copy_beside_writes(&disk, &store);
@@ -149,10 +149,10 @@ fn an_io_error_during_the_copy_fails_no_write_and_leaves_no_files() {
             return assert!(copied.is_ok() && call > 20);
         }
         assert!(copied.is_err(), "call {call}");
-        disk.release_folder().unwrap();
+        disk.remove_unused_directory().unwrap();
         assert!(real.list(&disk.folder).unwrap_or_default().is_empty());
         assert_has(&store, round);
-        disk.claim_folder().unwrap();
+        disk.create_and_lock_directory().unwrap();
         disk.copy_files(&|| Ok(())).unwrap();
         store.sync().unwrap();
         assert_has(&after_power_cut(&real), round);
@@ -163,5 +163,5 @@ fn an_io_error_during_the_copy_fails_no_write_and_leaves_no_files() {
 fn the_folder_of_another_store_is_not_claimed() {
     let (real, disk, _store) = filled();
     KvStore::open_with("/data", options(Arc::new(real))).unwrap().close().unwrap();
-    assert!(disk.claim_folder().is_err());
+    assert!(disk.create_and_lock_directory().is_err());
 }

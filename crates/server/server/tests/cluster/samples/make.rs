@@ -143,7 +143,7 @@ fn make_server_and_backups(release: &Path) {
     fill(&site, Shape::Single, "new");
     await_backup(&url);
     fs::write(release.join("contents.txt"), contents(&site)).unwrap();
-    succeed(&mut site.command(0, &["backup", &beside(&site, "logical")]));
+    succeed(&mut site.cli_command(0, &["backup", &beside(&site, "logical")]));
     drop(server);
     pack(&site, &["node-0", "users.acl"], &release.join(Shape::Single.sample()));
     on_store(&site, &["export", &beside(&site, "all.jsonl")]);

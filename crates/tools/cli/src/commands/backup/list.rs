@@ -1,10 +1,10 @@
 //! `backups`: lists the backup histories at a location and verifies their objects.
 
-use aryavarth_backup::{Catalog, Error, History, RestorePlan, RestorePoint, Timestamp};
+use aryavarth_backup::{BackupHistory, Catalog, Error, RestorePlan, RestorePoint, Timestamp};
 use serde::Serialize;
 
 use super::location::BackupLocation;
-use crate::arguments::Backups;
+use crate::arguments::ListBackupsArgs;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::output::{Output, pluralize};
@@ -34,12 +34,12 @@ struct Window {
 
 /// Runs `backups`. After printing the list, fails if any object is corrupt or the latest writes
 /// cannot be restored.
-pub fn list(arguments: &Backups, output: &mut Output) -> Result<()> {
+pub fn list(arguments: &ListBackupsArgs, output: &mut Output) -> Result<()> {
     let histories = BackupLocation::parse(&arguments.source).open()?.histories()?;
     let newest = histories.last().ok_or(Error::Empty)?;
     let end = RestorePlan::new(&newest.catalog, RestorePoint::End);
     let mut listings = Vec::new();
-    for History { id, archive, catalog } in &histories {
+    for BackupHistory { id, archive, catalog } in &histories {
         let corrupt = if arguments.list_only { Vec::new() } else { archive.verify(catalog)? };
         listings.push(listing(id, catalog, &corrupt));
     }
@@ -90,7 +90,7 @@ fn listing(id: &str, catalog: &Catalog, corrupt: &[Error]) -> Listing {
     fulls.extend(unfinished.map(|it| (it.began, it.shard, "incomplete: running or interrupted")));
     fulls.sort_unstable();
     let full = |(time, shard, state)| FullBackupRow { shard, time: text(time), state };
-    let windows = RestorePlan::restorable_windows(catalog).into_iter();
+    let windows = RestorePlan::restorable_time_ranges(catalog).into_iter();
     Listing {
         history: id.to_owned(),
         full_backups: fulls.into_iter().map(full).collect(),

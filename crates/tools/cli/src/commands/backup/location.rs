@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStringExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use aryavarth_backup::{Archive, Directory, PipedStorage};
+use aryavarth_backup::{Archive, LocalDirectoryStorage, PipedStorage};
 use aryavarth_settings::is_url;
 use percent_encoding::percent_decode_str;
 
@@ -35,7 +35,7 @@ impl BackupLocation {
     }
 
     /// Returns the location as a command-line argument for the server binary.
-    pub fn argument(&self) -> &OsStr {
+    pub fn as_os_str(&self) -> &OsStr {
         match self {
             BackupLocation::Local(path) => path.as_ref(),
             BackupLocation::Url(url) => url.as_ref(),
@@ -44,7 +44,9 @@ impl BackupLocation {
 
     pub fn open(&self) -> Result<Archive> {
         let url = match self {
-            BackupLocation::Local(path) => return Ok(Archive::new(Directory(path.clone()))),
+            BackupLocation::Local(path) => {
+                return Ok(Archive::new(LocalDirectoryStorage(path.clone())));
+            }
             BackupLocation::Url(url) => url,
         };
         let mut program = Command::new(serve::server_binary());
@@ -57,7 +59,7 @@ impl BackupLocation {
 }
 
 /// Fails with [`Exit::Usage`] if a path looks like a mistyped URL, such as `s3//bucket`.
-pub fn refuse_mistyped_url(path: &Path) -> Result<()> {
+pub fn reject_mistyped_url(path: &Path) -> Result<()> {
     let text = path.to_string_lossy().trim_start().to_lowercase();
     let rest = ["s3", "gs", "az", "file"].iter().find_map(|scheme| text.strip_prefix(scheme));
     if !rest.is_some_and(|rest| rest.starts_with([':', ';']) || rest.starts_with("//")) {

@@ -21,22 +21,22 @@ use std::path::Path;
 
 use aryavarth::BackupReport;
 use aryavarth_backup::{
-    Archive, BackupSlotRange, Directory, OneOffBackup, ShardSnapshotInfo, Timestamp,
+    Archive, BackupSlotRange, LocalDirectoryStorage, OneOffBackup, ShardSnapshotInfo, Timestamp,
 };
-use aryavarth_topology::Position;
+use aryavarth_topology::ChangeStreamPosition;
 use indicatif::HumanBytes;
 use serde_json::json;
 
 pub use self::list::list;
-use self::location::{BackupLocation, refuse_mistyped_url};
+use self::location::{BackupLocation, reject_mistyped_url};
 pub use self::restore::restore;
-use self::store::StoreCommands;
-use super::{Context, Location};
-use crate::arguments::Backup;
+use self::store::StoreDump;
+use super::{Context, StoreLocation};
+use crate::arguments::BackupArgs;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::files::{
-    ScratchDir, check_directory_owner, copy_to, ensure_empty_directory, refuse_url,
+    ScratchDir, check_directory_owner, copy_with_signal_cleanup, ensure_empty_directory, reject_url,
 };
 use crate::output::{Output, OutputStyle, pluralize};
 use crate::progress::{Progress, Unit};
@@ -52,18 +52,19 @@ struct Size {
 
 /// Runs `backup`. Fails with [`Exit::NotEmpty`] if the target is not empty. A partial backup is
 /// removed on failure.
-pub fn run(arguments: &Backup, context: &Context, output: &mut Output) -> Result<()> {
+pub fn run(arguments: &BackupArgs, context: &Context, output: &mut Output) -> Result<()> {
     if arguments.hard_links {
         return link(&arguments.to, context, output);
     }
     let style = output.style();
     let (size, time) = match BackupLocation::parse(&arguments.to) {
         BackupLocation::Local(path) => {
-            refuse_mistyped_url(&path)?;
+            reject_mistyped_url(&path)?;
             check_directory_owner(&path)?;
             let is_new = ensure_empty_directory(&path)?;
             let scratch = ScratchDir::create(&path, "backup", is_new)?;
-            let backup = OneOffBackup::begin(&Archive::new(Directory(scratch.join(""))))?;
+            let backup =
+                OneOffBackup::begin(&Archive::new(LocalDirectoryStorage(scratch.join(""))))?;
             let written = write(&backup, context, style)?;
             scratch.move_to_parent(backup.folder().as_ref())?;
             written
@@ -84,10 +85,10 @@ pub fn run(arguments: &Backup, context: &Context, output: &mut Output) -> Result
 /// Writes and seals the backup, and returns its size and timestamp.
 fn write(backup: &OneOffBackup, context: &Context, style: OutputStyle) -> Result<(Size, u64)> {
     let size = match context.location() {
-        Location::Server(endpoint) => server::copy(endpoint, backup, style)?,
-        Location::Directory(directory) => {
+        StoreLocation::Server(endpoint) => server::copy_shards(endpoint, backup, style)?,
+        StoreLocation::Directory(directory) => {
             let advice = "`backup --hard-links` copies all files of a store";
-            let store = StoreCommands::new(context.read_directory(directory)?);
+            let store = StoreDump::new(context.open_directory_for_read(directory)?);
             let copied = store.and_then(|store| copy_store(&store, backup));
             copied.map_err(|failure| failure.with_hint_for(Exit::Input, advice))?
         }
@@ -95,7 +96,7 @@ fn write(backup: &OneOffBackup, context: &Context, style: OutputStyle) -> Result
     Ok((size, backup.seal()?))
 }
 
-fn copy_store(store: &StoreCommands, backup: &OneOffBackup) -> Result<Size> {
+fn copy_store(store: &StoreDump, backup: &OneOffBackup) -> Result<Size> {
     let time = now().0;
     let mut pieces = backup.begin_shard(1, time);
     let mut bytes = 0;
@@ -105,9 +106,9 @@ fn copy_store(store: &StoreCommands, backup: &OneOffBackup) -> Result<Size> {
         progress.update(bytes, None);
         Ok(pieces.add(database, command)?)
     })?;
-    let settings = store.settings();
+    let settings = store.required_settings();
     pieces.complete(ShardSnapshotInfo {
-        position: Position::ZERO,
+        position: ChangeStreamPosition::ZERO,
         time,
         slots: BackupSlotRange::ALL,
         settings,
@@ -117,10 +118,10 @@ fn copy_store(store: &StoreCommands, backup: &OneOffBackup) -> Result<Size> {
 
 /// Runs `backup --hard-links`.
 fn link(to: &Path, context: &Context, output: &mut Output) -> Result<()> {
-    refuse_url(to)?;
-    refuse_mistyped_url(to)?;
-    let store = context.read_directory(context.directory()?)?;
-    let report = copy_to(to, || store.backup(to))?.map_err(|error| {
+    reject_url(to)?;
+    reject_mistyped_url(to)?;
+    let store = context.open_directory_for_read(context.directory()?)?;
+    let report = copy_with_signal_cleanup(to, || store.backup(to))?.map_err(|error| {
         // Override the default hint for a locked store, which would wrongly point at the source.
         Failure::from(error)
             .with_hint_for(Exit::Locked, "another copy is written there: wait for its end")

@@ -11,20 +11,20 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use aryavarth::{KvStore, SEGMENTS, StoreAccess};
-use aryavarth_backup::{History, RestorePlan, RestorePoint, Timestamp};
+use aryavarth_backup::{BackupHistory, RestorePlan, RestorePoint, Timestamp};
 use indicatif::HumanBytes;
 use serde_json::{Value, json};
 
 use super::location::BackupLocation;
-use super::send::{ExistingDataPolicy, Replacement};
+use super::send::{DatasetReplacement, ExistingDataPolicy};
 use super::show_files;
-use super::store::StoreCommands;
-use crate::arguments::Restore;
+use super::store::StoreDump;
+use crate::arguments::RestoreArgs;
 use crate::commands::unreadable::{SKIP_UNREADABLE_HINT, UnreadableKeys};
-use crate::commands::{Context, Location, serve};
+use crate::commands::{Context, StoreLocation, serve};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
-use crate::files::{ScratchDir, copy_to, ensure_empty_directory};
+use crate::files::{ScratchDir, copy_with_signal_cleanup, ensure_empty_directory};
 use crate::logical_backup;
 use crate::output::{Output, pluralize};
 use crate::progress::{Progress, Unit};
@@ -34,16 +34,16 @@ use crate::remote::Endpoint;
 const FAILURES: [Exit; 5] =
     [Exit::Usage, Exit::Corrupt, Exit::NoStore, Exit::Input, Exit::ChangesLost];
 
-pub fn restore(arguments: &Restore, context: &Context, output: &mut Output) -> Result<()> {
+pub fn restore(arguments: &RestoreArgs, context: &Context, output: &mut Output) -> Result<()> {
     let place = BackupLocation::parse(&arguments.backup);
-    let is_path = place.argument() == arguments.backup.as_os_str();
+    let is_path = place.as_os_str() == arguments.backup.as_os_str();
     let files = match &place {
         BackupLocation::Local(path) if is_path && !logical_backup::is_backup_directory(path) => {
             Some(path)
         }
         _ => None,
     };
-    let Restore { until, prefix, history, .. } = arguments;
+    let RestoreArgs { until, prefix, history, .. } = arguments;
     if files.is_some() && (until.is_some() || prefix.is_some() || history.is_some()) {
         let text = "--until, --prefix and --history need a backup made by `backup` or `backup-to`, \
                     not the files of a store";
@@ -53,19 +53,21 @@ pub fn restore(arguments: &Restore, context: &Context, output: &mut Output) -> R
         if arguments.replace { ExistingDataPolicy::Replace } else { ExistingDataPolicy::Refuse };
     let unreadable = &mut UnreadableKeys::new(arguments.skip_unreadable, output.style());
     let restored = match (context.location(), files) {
-        (Location::Directory(_), _) if arguments.replace => {
+        (StoreLocation::Directory(_), _) if arguments.replace => {
             let text = "--replace needs --addr: a restore never replaces the files of a store";
             Err(Failure::new(Exit::Usage, text))
         }
-        (Location::Directory(to), Some(from)) => copy_files(from, to, context, output),
-        (Location::Directory(to), None) => to_directory(&place, arguments, to, unreadable, output),
-        (Location::Server(endpoint), Some(from)) => show_sent(
+        (StoreLocation::Directory(to), Some(from)) => copy_files(from, to, context, output),
+        (StoreLocation::Directory(to), None) => {
+            to_directory(&place, arguments, to, unreadable, output)
+        }
+        (StoreLocation::Server(endpoint), Some(from)) => show_sent(
             send_store(from, context, endpoint, old, unreadable)?,
             None,
             unreadable,
             output,
         ),
-        (Location::Server(endpoint), None) => {
+        (StoreLocation::Server(endpoint), None) => {
             let (bytes, time) = send_backup(&place, arguments, context, endpoint, old, unreadable)?;
             show_sent(bytes, Some(time), unreadable, output)
         }
@@ -76,7 +78,7 @@ pub fn restore(arguments: &Restore, context: &Context, output: &mut Output) -> R
 
 fn copy_files(from: &Path, to: &Path, context: &Context, output: &mut Output) -> Result<()> {
     let mut progress = Progress::new("restoring", Unit::Bytes);
-    let report = copy_to(to, || {
+    let report = copy_with_signal_cleanup(to, || {
         aryavarth::restore(from, to, &context.read_options(), |step| {
             progress.update(step.done, Some(step.total));
         })
@@ -89,7 +91,7 @@ fn copy_files(from: &Path, to: &Path, context: &Context, output: &mut Output) ->
 /// into place only once it is complete.
 fn to_directory(
     place: &BackupLocation,
-    arguments: &Restore,
+    arguments: &RestoreArgs,
     to: &Path,
     unreadable: &mut UnreadableKeys,
     output: &mut Output,
@@ -100,7 +102,7 @@ fn to_directory(
     scratch.move_to_parent(&Path::new("store").join(SEGMENTS))?;
     let mut text = format!("restored {} as of {time}", pluralize(keys, "key"));
     let mut json = json!({ "keys": keys, "time": time, "history": history });
-    unreadable.add_to_result(&mut json, &mut text);
+    unreadable.append_skipped_count(&mut json, &mut text);
     output.print_result(&json, &text)
 }
 
@@ -108,7 +110,7 @@ fn to_directory(
 /// timestamp.
 fn send_backup(
     place: &BackupLocation,
-    arguments: &Restore,
+    arguments: &RestoreArgs,
     context: &Context,
     endpoint: &Endpoint,
     old: ExistingDataPolicy,
@@ -116,12 +118,12 @@ fn send_backup(
 ) -> Result<(u64, String)> {
     // Check for existing data early, before doing any slow work or blocking the server's clients.
     old.check(endpoint)?;
-    let History { archive, catalog, .. } =
+    let BackupHistory { archive, catalog, .. } =
         place.open()?.select_history(arguments.history.as_deref())?;
     let until = arguments.until.as_deref().map_or(Ok(RestorePoint::End), RestorePoint::parse)?;
     let plan = RestorePlan::new(&catalog, until)?;
     if catalog.is_one_off() && arguments.prefix.is_none() {
-        let mut replacement = Replacement::begin(endpoint, old, unreadable)?;
+        let mut replacement = DatasetReplacement::begin(endpoint, old, unreadable)?;
         plan.replay(&archive, &mut |entry| replacement.add(entry.database, &entry.command))?;
         return Ok((replacement.commit(unreadable)?, Timestamp(plan.end.time).to_string()));
     }
@@ -145,8 +147,8 @@ fn send_store(
     let store = KvStore::open_with(from, context.read_options().access(StoreAccess::ReadOnly))?;
     let advice = "`export` and `import` copy what a server can hold";
     let send = || {
-        let store = StoreCommands::new(store)?;
-        let mut replacement = Replacement::begin(endpoint, old, unreadable)?;
+        let store = StoreDump::new(store)?;
+        let mut replacement = DatasetReplacement::begin(endpoint, old, unreadable)?;
         store.for_each_command(Some(&mut *unreadable), &mut |database, command| {
             replacement.add(database, &command)
         })?;
@@ -164,7 +166,7 @@ fn show_sent(
     let moment = time.as_ref().map(|time| format!(" as of {time}")).unwrap_or_default();
     let mut text = format!("restored {}{moment}", HumanBytes(bytes));
     let mut json = json!({ "bytes": bytes, "time": time });
-    unreadable.add_to_result(&mut json, &mut text);
+    unreadable.append_skipped_count(&mut json, &mut text);
     output.print_result(&json, &text)
 }
 
@@ -172,12 +174,12 @@ fn show_sent(
 /// timestamp and its history id.
 fn create_store(
     place: &BackupLocation,
-    arguments: &Restore,
+    arguments: &RestoreArgs,
     store: &Path,
     unreadable: &mut UnreadableKeys,
 ) -> Result<(u64, String, String)> {
     let mut program = Command::new(serve::server_binary());
-    program.args(["--archive", "restore"]).arg(place.argument());
+    program.args(["--archive", "restore"]).arg(place.as_os_str());
     program.arg(arguments.history.as_deref().unwrap_or_default()).arg(store);
     program.arg(arguments.until.as_deref().unwrap_or("end"));
     program.arg(arguments.prefix.as_deref().unwrap_or_default());

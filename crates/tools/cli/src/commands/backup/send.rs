@@ -11,7 +11,7 @@ use crate::failure::{Failure, Result};
 use crate::json_encoding::format_key_for_message;
 use crate::progress::{Progress, Unit};
 use crate::remote::{
-    CommandEffect, Endpoint, ServerConnection, databases, search_indexes, unexpected_reply_error,
+    CommandAccess, Endpoint, ServerConnection, databases, search_indexes, unexpected_reply_error,
 };
 
 /// Maximum payload of one request, in bytes. Every server accepts this size, because its limits
@@ -36,7 +36,7 @@ impl ExistingDataPolicy {
         if self == ExistingDataPolicy::Replace {
             return Ok(());
         }
-        let libraries = link.query(&cmd("FUNCTION").arg("LIST"), CommandEffect::Reads)?;
+        let libraries = link.query(&cmd("FUNCTION").arg("LIST"), CommandAccess::Reads)?;
         let found = match () {
             () if !databases(&mut link)?.is_empty() => "keys",
             () if libraries != Value::Array(Vec::new()) => "functions",
@@ -50,8 +50,8 @@ impl ExistingDataPolicy {
 }
 
 /// An in-progress replacement of all data on a server. If it is dropped before
-/// [`commit`](Replacement::commit), the server keeps its old data.
-pub struct Replacement {
+/// [`commit`](DatasetReplacement::commit), the server keeps its old data.
+pub struct DatasetReplacement {
     link: ServerConnection,
     batch: Vec<u8>,
     /// The database most recently selected in the pending batch, or `None` if the batch is empty.
@@ -64,20 +64,20 @@ pub struct Replacement {
     refused: BTreeMap<(u16, Vec<u8>), String>,
 }
 
-impl Replacement {
+impl DatasetReplacement {
     pub fn begin(
         endpoint: &Endpoint,
         old: ExistingDataPolicy,
         unreadable: &UnreadableKeys,
-    ) -> Result<Replacement> {
+    ) -> Result<DatasetReplacement> {
         let mut link = endpoint.connect()?;
         link.set_timeout(Some(endpoint.timeout.max(TIMEOUT)));
-        link.query(&cmd("REPLACEDATA").arg("BEGIN"), CommandEffect::Reads)?;
+        link.query(&cmd("REPLACEDATA").arg("BEGIN"), CommandAccess::Reads)?;
         // Check for existing data now that client writes are blocked, so that the check cannot race
         // with them.
         old.check(endpoint)?;
         let progress = Progress::new("restoring", Unit::Bytes);
-        Ok(Replacement {
+        Ok(DatasetReplacement {
             link,
             batch: Vec::new(),
             database: None,
@@ -94,7 +94,7 @@ impl Replacement {
             self.flush()?;
         }
         if self.database.replace(database) != Some(database) {
-            cmd("SELECT").number_arg(database.into()).pack_into(&mut self.batch);
+            cmd("SELECT").number_arg(database.into()).encode_into(&mut self.batch);
         }
         self.batch.extend_from_slice(command);
         Ok(())
@@ -108,10 +108,10 @@ impl Replacement {
         // of its value.
         for ((database, key), message) in std::mem::take(&mut self.refused) {
             unreadable.skip(&message)?;
-            self.add(database, &cmd("DEL").arg(key).packed())?;
+            self.add(database, &cmd("DEL").arg(key).to_resp_bytes())?;
         }
         self.flush()?;
-        let committed = self.link.query(&cmd("REPLACEDATA").arg("COMMIT"), CommandEffect::Writes);
+        let committed = self.link.query(&cmd("REPLACEDATA").arg("COMMIT"), CommandAccess::Writes);
         let advice = "the server has all old data or all new data: run this again with --replace";
         committed.map(|_| self.sent).map_err(|it| it.with_hint_for(Exit::OutcomeUnknown, advice))
     }
@@ -124,7 +124,7 @@ impl Replacement {
                 let step = if parts.peek().is_some() { "PART" } else { "TRY" };
                 reply = self
                     .link
-                    .query(&cmd("REPLACEDATA").arg(step).arg(part), CommandEffect::Reads)?;
+                    .query(&cmd("REPLACEDATA").arg(step).arg(part), CommandAccess::Reads)?;
             }
             self.record_rejected_keys(reply)?;
             self.sent += self.batch.len() as u64;

@@ -8,14 +8,14 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use aryavarth_backup::{OneOffBackup, PieceWriter};
+use aryavarth_backup::{FullBackupWriter, OneOffBackup};
 use aryavarth_client::NodeAddress;
 use aryavarth_resp::{ErrorKind, Value, cmd};
 use aryavarth_topology::status::ClusterStatus;
 use parking_lot::Mutex;
 
 use super::Size;
-use super::snapshot::{self, DumpBasis, SnapshotSource, number, send};
+use super::snapshot::{self, DumpSource, SnapshotSource, parse_integer_reply, send};
 use crate::command_line::CommandLine;
 use crate::commands::cluster::fetch_status;
 use crate::exit::Exit;
@@ -23,7 +23,7 @@ use crate::failure::{Failure, Result, warn};
 use crate::output::OutputStyle;
 use crate::progress::{Progress, Unit};
 use crate::remote::{
-    CommandEffect, Endpoint, ServerConnection, ServerKind, failure_from_reply,
+    CommandAccess, Endpoint, ServerConnection, ServerKind, failure_from_reply,
     unexpected_reply_error,
 };
 
@@ -41,7 +41,11 @@ const REPORTED_ELSEWHERE: Failure = Failure::Shown { exit: Exit::Unreachable };
 
 /// Copies every shard of the server into `backup`, restarting after node failures. Fails with
 /// [`Exit::Unreachable`] if a shard remains unreadable.
-pub(super) fn copy(endpoint: &Endpoint, backup: &OneOffBackup, style: OutputStyle) -> Result<Size> {
+pub(super) fn copy_shards(
+    endpoint: &Endpoint,
+    backup: &OneOffBackup,
+    style: OutputStyle,
+) -> Result<Size> {
     let mut link = endpoint.connect()?;
     let status = match ServerKind::detect(&mut link) {
         Some(ServerKind::Cluster) => Some(fetch_status(&mut link)?),
@@ -50,15 +54,17 @@ pub(super) fn copy(endpoint: &Endpoint, backup: &OneOffBackup, style: OutputStyl
     };
     let others = status.iter().flat_map(other_nodes).collect();
     let endpoint = Endpoint { others, ..link.endpoint().clone() };
-    let basis = Mutex::new(DumpBasis::Snapshot);
+    let basis = Mutex::new(DumpSource::Snapshot);
     let attempt = || {
         // Open a new connection for each attempt, because the previous one may still have unread
         // replies.
         let link = endpoint.connect()?;
         // Query the status on a separate connection, because on a replicated server the query would
         // pin `link` to a follower.
-        let status =
-            status.as_ref().map(|_| fetch_status(&mut link.open_another()?)).transpose()?;
+        let status = status
+            .as_ref()
+            .map(|_| fetch_status(&mut link.open_second_connection()?))
+            .transpose()?;
         let sources = snapshot::take_consistent_snapshot(link, status.as_ref(), *basis.lock())?;
         let shown = Mutex::new((Progress::new("backing up", Unit::Bytes), 0));
         Reader { backup, next_basis: &basis, has_failed: AtomicBool::new(false), shown }
@@ -103,7 +109,7 @@ fn other_nodes(status: &ClusterStatus) -> impl Iterator<Item = NodeAddress> {
 /// State shared by the threads of one backup attempt.
 struct Reader<'b> {
     backup: &'b OneOffBackup,
-    next_basis: &'b Mutex<DumpBasis>,
+    next_basis: &'b Mutex<DumpSource>,
     /// Set when copying from any node fails, which tells the other threads to stop.
     has_failed: AtomicBool,
     /// The progress bar, and the number of bytes read.
@@ -130,17 +136,17 @@ impl Reader<'_> {
 
     fn copy(&self, SnapshotSource { mut link, shards }: SnapshotSource) -> Result<Size> {
         let mut size = Size::default();
-        let next = cmd("DUMPDATA").arg("NEXT").packed();
+        let next = cmd("DUMPDATA").arg("NEXT").to_resp_bytes();
         send(&mut link, &next.repeat(PIPELINE_DEPTH - 1))?;
         for (shard, copied) in shards {
             let mut pieces = self.backup.begin_shard(shard, copied.time);
             let keys = loop {
                 send(&mut link, &next)?;
-                match link.read_reply(CommandEffect::Reads)? {
+                match link.read_reply(CommandAccess::Reads)? {
                     Value::Integer(keys) => break keys.unsigned_abs(),
                     Value::Array(part) => size.bytes += self.add(part, &mut pieces, &link)?,
                     Value::Error(error) if error.kind() == ErrorKind::SnapshotEnded => {
-                        *self.next_basis.lock() = DumpBasis::Copy;
+                        *self.next_basis.lock() = DumpSource::Copy;
                         return Err(Failure::new(Exit::Unreachable, error.to_string()));
                     }
                     Value::Error(error) => return Err(failure_from_reply(&error, link.endpoint())),
@@ -158,7 +164,7 @@ impl Reader<'_> {
     fn add(
         &self,
         part: Vec<Value>,
-        pieces: &mut PieceWriter<'_>,
+        pieces: &mut FullBackupWriter<'_>,
         link: &ServerConnection,
     ) -> Result<u64> {
         if self.has_failed.load(Ordering::Relaxed) {
@@ -167,7 +173,8 @@ impl Reader<'_> {
         let mut values = part.into_iter();
         let mut bytes = 0;
         while let Some(first) = values.next() {
-            let (Some(database), Some(Value::Bulk(command))) = (number(&first), values.next())
+            let (Some(database), Some(Value::Bulk(command))) =
+                (parse_integer_reply(&first), values.next())
             else {
                 return Err(unexpected_reply_error("DUMPDATA", &first, link.name()));
             };

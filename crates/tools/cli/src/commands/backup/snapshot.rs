@@ -18,12 +18,12 @@ use std::time::Duration;
 use aryavarth_backup::{BackupSlotRange, ShardSnapshotInfo};
 use aryavarth_client::NodeAddress;
 use aryavarth_resp::{Command, Value, cmd};
-use aryavarth_topology::Position;
+use aryavarth_topology::ChangeStreamPosition;
 use aryavarth_topology::status::ClusterStatus;
 
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
-use crate::remote::{CommandEffect, ServerConnection, unexpected_reply_error};
+use crate::remote::{CommandAccess, ServerConnection, unexpected_reply_error};
 
 /// Reply timeout for a request that may have to wait for another copy of the node's store to
 /// finish.
@@ -31,16 +31,16 @@ const COPY_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// The source from which a node reads its data for a backup.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum DumpBasis {
+pub(super) enum DumpSource {
     Snapshot,
     /// Read from a copy of the node's store. This is the fallback when concurrent writes exceed the
     /// limits of a snapshot.
     Copy,
 }
 
-impl DumpBasis {
+impl DumpSource {
     fn add_to(self, command: Command) -> Command {
-        if self == DumpBasis::Copy { command.arg("COPY") } else { command }
+        if self == DumpSource::Copy { command.arg("COPY") } else { command }
     }
 }
 
@@ -55,7 +55,7 @@ pub(super) struct SnapshotSource {
 pub(super) fn take_consistent_snapshot(
     link: ServerConnection,
     status: Option<&ClusterStatus>,
-    basis: DumpBasis,
+    basis: DumpSource,
 ) -> Result<Vec<SnapshotSource>> {
     let has_several =
         |it: &&ClusterStatus| it.shards.iter().filter(|it| it.slots.is_some()).count() > 1;
@@ -67,7 +67,8 @@ pub(super) fn take_consistent_snapshot(
         sources.iter_mut().flat_map(|it| &mut it.shards).map(|(_, copied)| copied).collect();
     all.sort_by_key(|it| it.slots.first);
     let overlap = all.windows(2).any(|pair| pair[0].slots.last >= pair[1].slots.first);
-    if overlap || BackupSlotRange::ALL.first_uncovered(all.iter().map(|it| it.slots)).is_some() {
+    if overlap || BackupSlotRange::ALL.first_uncovered_slot(all.iter().map(|it| it.slots)).is_some()
+    {
         return Err(Failure::new(Exit::Unreachable, "the leaders of the shards are changing"));
     }
     let time = all.iter().map(|it| it.time).max().unwrap_or(0);
@@ -85,30 +86,32 @@ fn leaders(link: &ServerConnection, status: &ClusterStatus) -> Result<Vec<Server
     let leaders = status.nodes.iter().filter(|node| shards().any(|it| it.leader == Some(node.id)));
     let places = leaders.map(|node| NodeAddress::parse(&node.client).filter(|_| !node.myself));
     places
-        .map(|place| place.map_or_else(|| link.open_another(), |it| link.connect_to_node(&it)))
+        .map(|place| {
+            place.map_or_else(|| link.open_second_connection(), |it| link.connect_to_node(&it))
+        })
         .collect()
 }
 
-fn hold_all(mut links: Vec<ServerConnection>, basis: DumpBasis) -> Result<Vec<SnapshotSource>> {
+fn hold_all(mut links: Vec<ServerConnection>, basis: DumpSource) -> Result<Vec<SnapshotSource>> {
     let held = ask_all(&mut links, &basis.add_to(cmd("DUMPDATA").arg("HOLD")))?;
     ask_all(&mut links, &cmd("DUMPDATA").arg("RELEASE"))?;
     links.into_iter().zip(held).map(|(link, reply)| source(link, reply.elements())).collect()
 }
 
 fn ask_all(links: &mut [ServerConnection], command: &Command) -> Result<Vec<Value>> {
-    links.iter_mut().try_for_each(|link| send(link, &command.packed()))?;
-    links.iter_mut().map(|link| link.read_ok_reply(CommandEffect::Reads)).collect()
+    links.iter_mut().try_for_each(|link| send(link, &command.to_resp_bytes()))?;
+    links.iter_mut().map(|link| link.read_ok_reply(CommandAccess::Reads)).collect()
 }
 
 /// Starts the dump of a server with a single shard, which does not need the two-phase `HOLD` and
 /// `RELEASE`.
-fn begin(mut link: ServerConnection, basis: DumpBasis) -> Result<SnapshotSource> {
+fn begin(mut link: ServerConnection, basis: DumpSource) -> Result<SnapshotSource> {
     let timeout = link.endpoint().timeout;
-    if basis == DumpBasis::Copy {
+    if basis == DumpSource::Copy {
         link.set_timeout(Some(COPY_TIMEOUT));
     }
     let begun = link
-        .query(&basis.add_to(cmd("DUMPDATA").arg("BEGIN").number_arg(0)), CommandEffect::Reads)?;
+        .query(&basis.add_to(cmd("DUMPDATA").arg("BEGIN").number_arg(0)), CommandAccess::Reads)?;
     link.set_timeout(Some(timeout));
     source(link, &[begun])
 }
@@ -121,19 +124,25 @@ fn source(link: ServerConnection, shards: &[Value]) -> Result<SnapshotSource> {
 
 fn shard(reply: &Value) -> Option<(u16, ShardSnapshotInfo)> {
     let [shard, first, last, time, Value::Bulk(settings)] = reply.elements() else { return None };
-    let slots = BackupSlotRange { first: number(first)?, last: number(last)? };
+    let slots =
+        BackupSlotRange { first: parse_integer_reply(first)?, last: parse_integer_reply(last)? };
     let settings = String::from_utf8(settings.clone()).ok()?;
     Some((
-        number(shard)?,
-        ShardSnapshotInfo { position: Position::ZERO, time: number(time)?, slots, settings },
+        parse_integer_reply(shard)?,
+        ShardSnapshotInfo {
+            position: ChangeStreamPosition::ZERO,
+            time: parse_integer_reply(time)?,
+            slots,
+            settings,
+        },
     ))
 }
 
 pub(super) fn send(link: &mut ServerConnection, commands: &[u8]) -> Result<()> {
-    link.send(commands).map_err(|broken| link.connection_lost_error(&broken, CommandEffect::Reads))
+    link.send(commands).map_err(|broken| link.connection_lost_error(&broken, CommandAccess::Reads))
 }
 
-pub(super) fn number<N: TryFrom<i64>>(value: &Value) -> Option<N> {
+pub(super) fn parse_integer_reply<N: TryFrom<i64>>(value: &Value) -> Option<N> {
     let Value::Integer(number) = value else { return None };
     N::try_from(*number).ok()
 }

@@ -9,7 +9,7 @@ use aryavarth_types::dump::DumpReader;
 use aryavarth_types::types::ValueType;
 use aryavarth_types::validity::InvalidKey;
 
-use crate::commands::export::losses::ExportLosses;
+use crate::commands::export::losses::DataLossReport;
 use crate::commands::export::source::databases;
 use crate::commands::unreadable::UnreadableKeys;
 use crate::exit::Exit;
@@ -17,22 +17,22 @@ use crate::failure::{Failure, Result};
 use crate::json_encoding::format_key_for_message;
 use crate::output::pluralize;
 use crate::store::{
-    Directory, belongs_to_cluster, catalog_entries, check_index, dump_failure,
-    reject_partial_replacement,
+    Directory, belongs_to_cluster, catalog_entries, check_index, check_no_interrupted_restore,
+    failure_from_dump_error,
 };
 
 /// Default value of the server's `databases` setting.
 const DATABASES: u64 = 16;
 
-pub struct StoreCommands {
+pub struct StoreDump {
     store: KvStore,
     databases: Vec<(u64, Keyspace)>,
 }
 
-impl StoreCommands {
+impl StoreDump {
     /// Prepares to dump `store`. Fails with [`Exit::Input`] if its contents cannot be fully
     /// expressed as commands.
-    pub fn new(store: KvStore) -> Result<StoreCommands> {
+    pub fn new(store: KvStore) -> Result<StoreDump> {
         let path = store.directory().display().to_string();
         if belongs_to_cluster(&store) {
             let text = format!(
@@ -41,7 +41,7 @@ impl StoreCommands {
             );
             return Err(Failure::new(Exit::Input, text));
         }
-        reject_partial_replacement(&store)?;
+        check_no_interrupted_restore(&store)?;
         let advice = "replace it with `import --replace-definitions`, or back up the running server, which ignores it";
         let entries = catalog_entries(store.get(FUNCTIONS)?)?;
         entries
@@ -49,7 +49,7 @@ impl StoreCommands {
             .try_for_each(check_index)
             .map_err(|it| it.with_hint_for(Exit::Input, advice))?;
         let directory = Directory::new(store, None)?;
-        let mut lost = ExportLosses::default();
+        let mut lost = DataLossReport::default();
         let databases = databases(&directory, &mut lost)?;
         if lost.keyspaces > 0 {
             let others = pluralize(lost.keyspaces, "keyspace");
@@ -62,11 +62,11 @@ impl StoreCommands {
                 format!("{path} has the recorded types of {typed}, which no server can hold");
             return Err(Failure::new(Exit::Input, text));
         }
-        Ok(StoreCommands { store: directory.store, databases })
+        Ok(StoreDump { store: directory.store, databases })
     }
 
     /// Returns the configuration that a server needs in order to accept all of the store's keys.
-    pub fn settings(&self) -> String {
+    pub fn required_settings(&self) -> String {
         let needed = self.databases.last().map_or(0, |(highest, _)| highest + 1);
         format!("databases {}\n", needed.max(DATABASES))
     }
@@ -79,7 +79,7 @@ impl StoreCommands {
         add: &mut dyn FnMut(u16, Vec<u8>) -> Result<()>,
     ) -> Result<u64> {
         for entry in catalog_entries(self.store.get(FUNCTIONS)?)? {
-            add(0, entry.command().packed())?;
+            add(0, entry.restore_command().to_resp_bytes())?;
         }
         let reader = DumpReader::new(&self.store)?;
         let mut keys = 0;
@@ -98,7 +98,7 @@ impl StoreCommands {
                 let read = reader.decode_key(entry).and_then(|key| {
                     let Some(key) = key else { return Ok(0) };
                     key.emit_restore_commands(&mut |command| {
-                        added = add(*database as u16, command.packed());
+                        added = add(*database as u16, command.to_resp_bytes());
                         if added.is_ok() { Ok(()) } else { Err(io::ErrorKind::Other.into()) }
                     })?;
                     Ok(1)
@@ -110,13 +110,14 @@ impl StoreCommands {
                         unreadable.skip(&invalid.to_string())?;
                         // Delete the skipped key, because earlier pieces of a large value may
                         // already have been emitted.
-                        add(*database as u16, cmd("DEL").arg(name).packed())?;
+                        add(*database as u16, cmd("DEL").arg(name).to_resp_bytes())?;
                     }
                     (Err(Ok(invalid)), None) => {
                         return Err(Failure::new(Exit::Input, invalid.to_string()));
                     }
                     (Err(Err(error)), _) => {
-                        return Err(dump_failure(error).prefixed(&format_key_for_message(&name)));
+                        return Err(failure_from_dump_error(error)
+                            .with_prefix(&format_key_for_message(&name)));
                     }
                 }
             }

@@ -11,20 +11,21 @@ use serde_json::json;
 use super::connect;
 use super::report::fetch_status;
 use crate::arguments::{
-    Add, Drain, Init, NodeSelection, Recover, Remove, ReplicationFactorArgs, SetAddress, Transfer,
+    AddNodeArgs, DrainArgs, InitArgs, NodeSelection, RecoverArgs, RemoveNodeArgs,
+    ReplicationFactorArgs, SetAddressArgs, TransferLeaderArgs,
 };
 use crate::command_line::CommandLine;
 use crate::commands::Context;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result, print_to_stderr};
 use crate::output::{Output, pluralize};
-use crate::remote::{CommandEffect, Endpoint, ServerConnection};
+use crate::remote::{CommandAccess, Endpoint, ServerConnection};
 
 /// Polling interval while waiting for a cluster operation to finish.
 const INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs `cluster init`, which bootstraps a cluster and waits for its nodes to join.
-pub(super) fn init(arguments: &Init, context: &Context, output: &mut Output) -> Result<()> {
+pub(super) fn init(arguments: &InitArgs, context: &Context, output: &mut Output) -> Result<()> {
     let mut link = connect(context)?;
     let mut command = cmd("CLUSTER").arg("INIT");
     if let Some(shards) = arguments.shards {
@@ -33,7 +34,7 @@ pub(super) fn init(arguments: &Init, context: &Context, output: &mut Output) -> 
     if let Some(factor) = &arguments.replication_factor {
         command = command.arg("REPLICATION-FACTOR").arg(factor.as_str());
     }
-    let Value::Integer(listed) = link.query(&command, CommandEffect::Writes)? else {
+    let Value::Integer(listed) = link.query(&command, CommandAccess::Writes)? else {
         return Err(Failure::new(Exit::Io, "unexpected reply to CLUSTER INIT"));
     };
     for _ in 0..=arguments.within.as_millis().div_ceil(INTERVAL.as_millis()) {
@@ -59,7 +60,7 @@ pub(super) fn init(arguments: &Init, context: &Context, output: &mut Output) -> 
 }
 
 /// Runs `cluster add`, which tells a waiting node to join and waits until it is active.
-pub(super) fn add(arguments: &Add, context: &Context, output: &mut Output) -> Result<()> {
+pub(super) fn add(arguments: &AddNodeArgs, context: &Context, output: &mut Output) -> Result<()> {
     let mut member = connect(context)?;
     let status = fetch_status(&mut member)?;
     let known = status.nodes.iter().find(|node| node.myself).or(status.nodes.first());
@@ -67,14 +68,15 @@ pub(super) fn add(arguments: &Add, context: &Context, output: &mut Output) -> Re
         known.map(|node| node.peer.clone()).ok_or_else(|| usage("the cluster has no nodes"))?;
     let (host, port) =
         peer.rsplit_once(':').ok_or_else(|| usage("the node has no address for other nodes"))?;
-    let address = crate::commands::address("HOST:PORT", &arguments.node, output.style())?;
-    let endpoint = Endpoint::from_args(context.server(), address, output.style())?;
+    let address =
+        crate::commands::parse_address_option("HOST:PORT", &arguments.node, output.style())?;
+    let endpoint = Endpoint::from_args(context.connection_args(), address, output.style())?;
     let mut waiting = ServerConnection::open(&endpoint)?;
     let host = host.trim_matches(['[', ']']);
-    waiting.query(&cmd("CLUSTER").arg("MEET").arg(host).arg(port), CommandEffect::Writes)?;
+    waiting.query(&cmd("CLUSTER").arg("MEET").arg(host).arg(port), CommandAccess::Writes)?;
     for _ in 0..arguments.within.as_millis().div_ceil(INTERVAL.as_millis()) {
         std::thread::sleep(INTERVAL);
-        if waiting.query(&cmd("PING"), CommandEffect::Reads).is_err() {
+        if waiting.query(&cmd("PING"), CommandAccess::Reads).is_err() {
             let text = format!("{} has exited or was refused: see its log", arguments.node);
             return Err(Failure::new(Exit::Refused, text));
         }
@@ -96,7 +98,7 @@ pub(super) fn add(arguments: &Add, context: &Context, output: &mut Output) -> Re
 }
 
 /// Runs `cluster drain`, which moves all replicas off a node.
-pub(super) fn drain(arguments: &Drain, context: &Context, output: &mut Output) -> Result<()> {
+pub(super) fn drain(arguments: &DrainArgs, context: &Context, output: &mut Output) -> Result<()> {
     let chosen = &arguments.chosen;
     let mut link = connect(context)?;
     let how = arguments.force.then_some("FORCE");
@@ -120,7 +122,11 @@ pub(super) fn undrain(
 }
 
 /// Runs `cluster remove`, which drains a node and removes it from the cluster.
-pub(super) fn remove(arguments: &Remove, context: &Context, output: &mut Output) -> Result<()> {
+pub(super) fn remove(
+    arguments: &RemoveNodeArgs,
+    context: &Context,
+    output: &mut Output,
+) -> Result<()> {
     let mut link = connect(context)?;
     let how = match (arguments.force, arguments.lost) {
         (true, _) => Some("FORCE"),
@@ -159,7 +165,11 @@ fn connect_to_remaining_node(link: &mut ServerConnection, status: &ClusterStatus
 
 /// Runs `cluster recover`, which shows the plan for recovering from a lost quorum or, with
 /// `--confirm`, executes it.
-pub(super) fn recover(arguments: &Recover, context: &Context, output: &mut Output) -> Result<()> {
+pub(super) fn recover(
+    arguments: &RecoverArgs,
+    context: &Context,
+    output: &mut Output,
+) -> Result<()> {
     let mut link = connect(context)?;
     let mode = mode_of(&mut link);
     // Disable the client timeout, because the server waits for the lost nodes and applies its own
@@ -167,8 +177,8 @@ pub(super) fn recover(arguments: &Recover, context: &Context, output: &mut Outpu
     link.set_timeout(None);
     let command = cmd("CLUSTER").arg("RECOVER");
     let reply = match &arguments.confirm {
-        Some(code) => link.query(&command.arg("CONFIRM").arg(code), CommandEffect::Writes)?,
-        None => link.query(&command, CommandEffect::Reads)?,
+        Some(code) => link.query(&command.arg("CONFIRM").arg(code), CommandAccess::Writes)?,
+        None => link.query(&command, CommandAccess::Reads)?,
     };
     let unexpected = || Failure::new(Exit::Io, "unexpected reply to CLUSTER RECOVER");
     let Value::Array(lines) = reply else { return Err(unexpected()) };
@@ -187,7 +197,7 @@ pub(super) fn recover(arguments: &Recover, context: &Context, output: &mut Outpu
         ),
         None => format!(
             "Recovered. {} one copy until enough nodes have joined: see {}",
-            mode.choose("These shards have", "The server has"),
+            mode.select_by_mode("These shards have", "The server has"),
             show_status(context)
         ),
     };
@@ -197,13 +207,13 @@ pub(super) fn recover(arguments: &Recover, context: &Context, output: &mut Outpu
 
 /// Runs `cluster set-address`, which confirms a node's new peer address.
 pub(super) fn set_address(
-    arguments: &SetAddress,
+    arguments: &SetAddressArgs,
     context: &Context,
     output: &mut Output,
 ) -> Result<()> {
-    let SetAddress { node, peer } = *arguments;
+    let SetAddressArgs { node, peer } = *arguments;
     let command = cmd("CLUSTER").arg("SET-ADDRESS").number_arg(node).arg(peer.to_string());
-    connect(context)?.query(&command, CommandEffect::Writes)?;
+    connect(context)?.query(&command, CommandAccess::Writes)?;
     let text = format!(
         "node {node} is accepted at {peer} as soon as it runs there; {} shows when it is back",
         show_status(context)
@@ -214,16 +224,18 @@ pub(super) fn set_address(
 /// Runs `cluster rebalance`, which unpins leaders and redistributes them across the nodes.
 pub(super) fn rebalance(context: &Context, output: &mut Output) -> Result<()> {
     let mut link = connect(context)?;
-    link.query(&cmd("CLUSTER").arg("REBALANCE"), CommandEffect::Writes)?;
-    let text = mode_of(&mut link)
-        .choose("leaders are spread over the nodes again", "the leader is no longer pinned");
+    link.query(&cmd("CLUSTER").arg("REBALANCE"), CommandAccess::Writes)?;
+    let text = mode_of(&mut link).select_by_mode(
+        "leaders are spread over the nodes again",
+        "the leader is no longer pinned",
+    );
     output.print_result(&json!({"done": true}), text)
 }
 
 /// Runs `cluster enable-sharding`, which converts a replicated server into a sharded cluster.
 pub(super) fn enable_sharding(context: &Context, output: &mut Output) -> Result<()> {
     let mut link = connect(context)?;
-    link.query(&cmd("CLUSTER").arg("ENABLE-SHARDING"), CommandEffect::Writes)?;
+    link.query(&cmd("CLUSTER").arg("ENABLE-SHARDING"), CommandAccess::Writes)?;
     output.print_result(
         &json!({"done": true}),
         "the cluster is sharded: it has a shard for each host soon",
@@ -234,7 +246,7 @@ pub(super) fn enable_sharding(context: &Context, output: &mut Output) -> Result<
 pub(super) fn finalize(context: &Context, output: &mut Output) -> Result<()> {
     let mut link = connect(context)?;
     let before = fetch_status(&mut link)?.cluster_version;
-    link.query(&cmd("CLUSTER").arg("FINALIZE"), CommandEffect::Writes)?;
+    link.query(&cmd("CLUSTER").arg("FINALIZE"), CommandAccess::Writes)?;
     let version = fetch_status(&mut link)?.cluster_version;
     let text = match version > before {
         true => format!("upgrade finalized: the cluster has version {version}"),
@@ -248,18 +260,22 @@ pub(super) fn finalize(context: &Context, output: &mut Output) -> Result<()> {
 }
 
 /// Runs `cluster transfer`, which moves leadership to the given node.
-pub(super) fn transfer(arguments: &Transfer, context: &Context, output: &mut Output) -> Result<()> {
+pub(super) fn transfer(
+    arguments: &TransferLeaderArgs,
+    context: &Context,
+    output: &mut Output,
+) -> Result<()> {
     let mut link = connect(context)?;
     let status = fetch_status(&mut link)?;
     let id = find(&status, &arguments.node)?.id;
     let shard = arguments.shard.to_ascii_uppercase();
     if shard != "ALL" && shard.parse::<u16>().is_err() {
-        return Err(usage(status.mode.choose(
+        return Err(usage(status.mode.select_by_mode(
             "the shard must be a number or `all`",
             "a replicated server has one leader: name only the node",
         )));
     }
-    link.query(&cmd("CLUSTER").arg("TRANSFER").arg(&shard).number_arg(id), CommandEffect::Writes)?;
+    link.query(&cmd("CLUSTER").arg("TRANSFER").arg(&shard).number_arg(id), CommandAccess::Writes)?;
     output.print_result(&json!({"node": id}), &format!("node {id} leads"))
 }
 
@@ -271,8 +287,8 @@ pub(super) fn set_replication_factor(
 ) -> Result<()> {
     let mut link = connect(context)?;
     let factor = &arguments.factor;
-    link.query(&cmd("CLUSTER").arg("REPLICATION-FACTOR").arg(factor), CommandEffect::Writes)?;
-    let subject = mode_of(&mut link).choose("each shard", "the server");
+    link.query(&cmd("CLUSTER").arg("REPLICATION-FACTOR").arg(factor), CommandAccess::Writes)?;
+    let subject = mode_of(&mut link).select_by_mode("each shard", "the server");
     let text = format!("{subject} will have {factor} replicas if there are enough nodes");
     output.print_result(&json!({"replication_factor": factor}), &text)
 }
@@ -297,14 +313,14 @@ fn send_node_command(
     let id = find(&fetch_status(link)?, node)?.id;
     let order = cmd("CLUSTER").arg(what).number_arg(id);
     let order = how.into_iter().fold(order, Command::arg);
-    link.query(&order, CommandEffect::Writes)?;
+    link.query(&order, CommandAccess::Writes)?;
     Ok(id)
 }
 
 /// Adds a note to `failure` that the operation was already committed, so the cluster will complete
 /// it even though this process exits.
 fn mention_committed(failure: Failure) -> Failure {
-    failure.after_partial_progress("the order was committed, so the cluster carries it out")
+    failure.with_partial_progress("the order was committed, so the cluster carries it out")
 }
 
 fn progress(id: u64, goal: &str, chosen: &NodeSelection, context: &Context) -> String {
@@ -323,7 +339,7 @@ fn show_status(context: &Context) -> CommandLine {
 fn describe_remaining_replicas(status: &ClusterStatus, id: u64) -> Option<String> {
     let node = status.nodes.iter().find(|node| node.id == id)?;
     (node.shards > 0).then(|| {
-        let replicas = pluralize(status.mode.choose(node.shards as u64, 1), "replica");
+        let replicas = pluralize(status.mode.select_by_mode(node.shards as u64, 1), "replica");
         format!("node {id} still has {replicas}")
     })
 }

@@ -13,15 +13,15 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 pub(super) use self::report::fetch_status;
-use super::{Context, Location, serve};
-use crate::arguments::{Cluster, ClusterCommand, Fork};
+use super::{Context, StoreLocation, serve};
+use crate::arguments::{ClusterArgs, ClusterCommand, ForkArgs};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::logical_backup;
 use crate::output::{Output, OutputStyle};
 use crate::remote::ServerConnection;
 
-pub fn run(arguments: &Cluster, context: &Context, output: &mut Output) -> Result<()> {
+pub fn run(arguments: &ClusterArgs, context: &Context, output: &mut Output) -> Result<()> {
     match &arguments.command {
         ClusterCommand::Start(start) => {
             let directory = context.directory()?;
@@ -49,7 +49,7 @@ pub fn run(arguments: &Cluster, context: &Context, output: &mut Output) -> Resul
 
 /// Replaces this process with the server binary, which rewrites the directories. Returns only if
 /// the binary cannot be executed.
-fn run_fork(arguments: &Fork, style: OutputStyle) -> Failure {
+fn run_fork(arguments: &ForkArgs, style: OutputStyle) -> Failure {
     let style = if style == OutputStyle::Json { "json" } else { "text" };
     let mut server = Command::new(serve::server_binary());
     serve::server_launch_error(&server.args(["--fork", style]).args(&arguments.directories).exec())
@@ -58,8 +58,8 @@ fn run_fork(arguments: &Fork, style: OutputStyle) -> Failure {
 /// Connects to the node at `--addr`.
 fn connect(context: &Context) -> Result<ServerConnection> {
     match context.location() {
-        Location::Server(endpoint) => endpoint.connect(),
-        Location::Directory(_) => Err(no_address()),
+        StoreLocation::Server(endpoint) => endpoint.connect(),
+        StoreLocation::Directory(_) => Err(no_address()),
     }
 }
 

@@ -8,12 +8,12 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 
 use super::{connect, tables};
-use crate::arguments::Status as Arguments;
+use crate::arguments::StatusArgs as Arguments;
 use crate::commands::Context;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::output::{Output, OutputStyle};
-use crate::remote::{CommandEffect, ServerConnection};
+use crate::remote::{CommandAccess, ServerConnection};
 
 /// Refresh interval for `--watch`.
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -55,7 +55,7 @@ fn verdict(state: ClusterCondition) -> Result<()> {
 
 fn ask(link: &mut ServerConnection, options: &[&str]) -> Result<String> {
     let command = options.iter().copied().fold(cmd("CLUSTER").arg("STATUS"), Command::arg);
-    match link.query(&command, CommandEffect::Reads)? {
+    match link.query(&command, CommandAccess::Reads)? {
         Value::Bulk(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
         Value::Simple(text) | Value::Verbatim { text, .. } => Ok(text),
         other => Err(Failure::new(

@@ -32,8 +32,8 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use super::report::fetch_status;
-use crate::arguments::Start;
-use crate::command_line::{CommandLine, quoted};
+use crate::arguments::StartArgs;
+use crate::command_line::{CommandLine, shell_quote};
 use crate::commands::serve;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result, print_to_stderr};
@@ -62,7 +62,7 @@ struct Process {
 }
 
 /// Runs the local cluster until a signal arrives or all nodes have exited.
-pub(super) fn run(arguments: &Start, directory: &Path) -> Result<()> {
+pub(super) fn run(arguments: &StartArgs, directory: &Path) -> Result<()> {
     let asked = Arc::new(AtomicUsize::new(0));
     for signal in [SIGINT, SIGTERM, SIGHUP] {
         let asked = Arc::clone(&asked);
@@ -78,7 +78,7 @@ pub(super) fn run(arguments: &Start, directory: &Path) -> Result<()> {
     let secret = secret(directory)?;
     let mut nodes = Vec::new();
     let is_new =
-        |number: &u16| !arguments.directory(directory, *number).join(IDENTITY_FILE).exists();
+        |number: &u16| !arguments.node_directory(directory, *number).join(IDENTITY_FILE).exists();
     // Existing members start first, so that new nodes can join them.
     let (new, old): (Vec<u16>, Vec<u16>) = numbers.into_iter().partition(is_new);
     for number in old.iter().chain(&new).copied() {
@@ -118,7 +118,7 @@ pub(super) fn run(arguments: &Start, directory: &Path) -> Result<()> {
 
 /// Finds a running cluster member through which a new node can join. Not every started node
 /// qualifies, because nodes that were removed from the cluster exit on their own.
-fn member(arguments: &Start, nodes: &[Process], asked: &AtomicUsize) -> Option<u16> {
+fn member(arguments: &StartArgs, nodes: &[Process], asked: &AtomicUsize) -> Option<u16> {
     let since = Instant::now();
     while !nodes.is_empty() && asked.load(Ordering::SeqCst) == 0 && since.elapsed() < ANSWER_TIMEOUT
     {
@@ -144,7 +144,7 @@ fn watch(signal: i32, note: impl Fn() + Send + 'static) -> Result<()> {
     Ok(())
 }
 
-fn port(arguments: &Start, number: u16) -> u16 {
+fn port(arguments: &StartArgs, number: u16) -> u16 {
     arguments.port + number - 1
 }
 
@@ -152,26 +152,26 @@ fn port(arguments: &Start, number: u16) -> u16 {
 ///
 /// These are the first `--nodes` nodes, plus any others that already have a data directory, because
 /// the cluster depends on them. An extra node is skipped if it is already running.
-fn numbers(arguments: &Start, directory: &Path) -> Vec<u16> {
+fn numbers(arguments: &StartArgs, directory: &Path) -> Vec<u16> {
     let is_left = |number: &u16| {
-        arguments.directory(directory, *number).exists()
+        arguments.node_directory(directory, *number).exists()
             && TcpListener::bind(("127.0.0.1", port(arguments, *number))).is_ok()
     };
-    let others = (arguments.nodes + 1..=Start::MAX_NODES).filter(is_left);
+    let others = (arguments.nodes + 1..=StartArgs::MAX_NODES).filter(is_left);
     (1..=arguments.nodes).chain(others).collect()
 }
 
 /// Fails with [`Exit::Locked`] if any of the nodes is already running.
-fn refuse_running(arguments: &Start, directory: &Path, numbers: &[u16]) -> Result<()> {
+fn refuse_running(arguments: &StartArgs, directory: &Path, numbers: &[u16]) -> Result<()> {
     let running = |number: &u16| {
-        let store = arguments.directory(directory, *number);
-        let folder = KvStore::folder(&OsDisk::new(), store).ok()??;
+        let store = arguments.node_directory(directory, *number);
+        let folder = KvStore::find_store_folder(&OsDisk::new(), store).ok()??;
         holder(&folder.join("lock")).map(|pid| (*number, pid))
     };
     let Some((number, pid)) = numbers.iter().find_map(running) else { return Ok(()) };
     let text = format!("this cluster runs already: node {number} is process {pid}");
     let Some(address) = client_address(&pid) else { return Err(Failure::new(Exit::Locked, text)) };
-    let status = CommandLine::at_server(&address).append_unquoted("cluster status");
+    let status = CommandLine::for_server(&address).append_unquoted("cluster status");
     let text = format!("{text}, at {address}");
     Err(Failure::new(Exit::Locked, text)
         .with_hint_for(Exit::Locked, format!("{status} shows its state")))
@@ -198,7 +198,7 @@ fn client_address(pid: &str) -> Option<String> {
 }
 
 /// Checks that all ports are free before the first node is started.
-fn check_ports(arguments: &Start, numbers: &[u16]) -> Result<()> {
+fn check_ports(arguments: &StartArgs, numbers: &[u16]) -> Result<()> {
     for number in numbers {
         let client = port(arguments, *number);
         for port in [client, client + PEER_PORT_OFFSET, client + ADMIN_PORT_OFFSET] {
@@ -237,13 +237,13 @@ fn secret(directory: &Path) -> Result<PathBuf> {
 
 /// Starts a node that joins through `member`, or creates a cluster if there is none.
 fn start(
-    arguments: &Start,
+    arguments: &StartArgs,
     directory: &Path,
     secret: &Path,
     number: u16,
     member: Option<u16>,
 ) -> Result<Child> {
-    let own = arguments.directory(directory, number);
+    let own = arguments.node_directory(directory, number);
     fs::create_dir_all(&own).map_err(|error| io(&own, &error))?;
     let client = port(arguments, number);
     let log_path = log_path(directory, number);
@@ -308,7 +308,7 @@ fn log_path(directory: &Path, number: u16) -> PathBuf {
 
 /// Waits until `member` knows of `count` nodes. The wait is bounded, because the join may depend on
 /// a node that has not been started yet.
-fn await_member(arguments: &Start, member: u16, count: usize, asked: &AtomicUsize) {
+fn await_member(arguments: &StartArgs, member: u16, count: usize, asked: &AtomicUsize) {
     let since = Instant::now();
     while asked.load(Ordering::SeqCst) == 0 && since.elapsed() < ANSWER_TIMEOUT {
         let status = ServerConnection::open(&endpoint(port(arguments, member)))
@@ -323,7 +323,7 @@ fn await_member(arguments: &Start, member: u16, count: usize, asked: &AtomicUsiz
 /// Waits until all running nodes have joined and received their replicas. Returns `false` if a
 /// signal arrives or all nodes exit first.
 fn await_healthy(
-    arguments: &Start,
+    arguments: &StartArgs,
     directory: &Path,
     nodes: &mut [Process],
     asked: &AtomicUsize,
@@ -360,7 +360,7 @@ fn await_healthy(
     false
 }
 
-fn mode_option(arguments: &Start) -> &'static str {
+fn mode_option(arguments: &StartArgs) -> &'static str {
     if arguments.replicated { "--replicated" } else { "--cluster" }
 }
 
@@ -368,10 +368,10 @@ fn endpoint(port: u16) -> Endpoint {
     let mut address = Address::local();
     "127.0.0.1".clone_into(&mut address.host);
     address.port = port;
-    Endpoint::plain(address, ANSWER_TIMEOUT)
+    Endpoint::plaintext(address, ANSWER_TIMEOUT)
 }
 
-fn print_banner(arguments: &Start, directory: &Path, nodes: &[Process]) {
+fn print_banner(arguments: &StartArgs, directory: &Path, nodes: &[Process]) {
     let running: Vec<u16> =
         nodes.iter().filter(|node| !node.has_ended).map(|node| node.number).collect();
     let Some(first) = running.first().map(|number| port(arguments, *number)) else { return };
@@ -389,13 +389,13 @@ fn print_banner(arguments: &Start, directory: &Path, nodes: &[Process]) {
     text.push_str(&format!(
         "Try:\n  aryavarth cli --addr 127.0.0.1:{first} set user:1 alice\n  aryavarth cluster status --addr 127.0.0.1:{first}\n"
     ));
-    let is_free = |number: &u16| !arguments.directory(directory, *number).exists();
-    let next = (1..=Start::MAX_NODES).find(is_free).unwrap_or(Start::MAX_NODES + 1);
+    let is_free = |number: &u16| !arguments.node_directory(directory, *number).exists();
+    let next = (1..=StartArgs::MAX_NODES).find(is_free).unwrap_or(StartArgs::MAX_NODES + 1);
     let all = directory.display();
-    let own = arguments.directory(directory, next);
+    let own = arguments.node_directory(directory, next);
     let secret = directory.join("secret");
-    let own = quoted(own);
-    let secret = quoted(secret);
+    let own = shell_quote(own);
+    let secret = shell_quote(secret);
     let client = port(arguments, next);
     text.push_str(&format!(
         "To add a node:\n  aryavarth serve {mode} --dir {own} --addr 127.0.0.1:{client} --peer-addr \

@@ -3,9 +3,9 @@
 use std::fmt::Write;
 use std::time::Duration;
 
-use aryavarth_topology::shared::SharedStatus;
+use aryavarth_topology::shared::SharedConfigStatus;
 use aryavarth_topology::status::{
-    ClusterStatus, MissingReason, NodeRole, NodeStatus, ShardStatus, UpgradeStatus,
+    ClusterStatus, MissingReplicaReason, NodeRole, NodeStatus, ShardStatus, UpgradeStatus,
 };
 use aryavarth_topology::{Mode, ShardId};
 use indicatif::{HumanBytes, HumanCount, HumanDuration};
@@ -67,7 +67,7 @@ pub(super) fn format_status(status: &ClusterStatus) -> String {
     text
 }
 
-fn cluster_wide(status: &SharedStatus, text: &mut String) {
+fn cluster_wide(status: &SharedConfigStatus, text: &mut String) {
     let mut table = Table::new(&["CLUSTER-WIDE", "VALUE"]);
     for (name, value) in &status.settings {
         table.row(vec![name.clone(), value.clone()]);
@@ -80,7 +80,7 @@ fn cluster_wide(status: &SharedStatus, text: &mut String) {
     table.append_unless_empty(text);
 }
 
-fn differences(status: &SharedStatus, text: &mut String) {
+fn differences(status: &SharedConfigStatus, text: &mut String) {
     let mut table = Table::new(&["DIFFERENCE", "NODES", "VALUE"]);
     let settings = status.differing_settings.iter().map(|(name, it)| (name.clone(), it));
     let users = status.differing_users.iter();
@@ -187,7 +187,7 @@ fn roles(status: &ClusterStatus, text: &mut String) {
     let mut table = Table::new(&[
         "NODE", "ROLE", "STATE", "CLIENTS", "NODES", "ZONE", "BEHIND", "KEYS", "DISK", "VERSION",
     ]);
-    let Some(data) = status.replicated_data() else { return };
+    let Some(data) = status.replicated_shard_status() else { return };
     for node in &status.nodes {
         let role = match data.role_of(node.id) {
             NodeRole::Leader if data.pinned == Some(node.id) => "leader (pinned)".to_owned(),
@@ -212,7 +212,8 @@ fn roles(status: &ClusterStatus, text: &mut String) {
 /// Formats a replica's lag: in seconds if it has fallen too far behind, and otherwise as a number
 /// of log entries.
 fn format_lag(shard: &ShardStatus, node: u64) -> Option<String> {
-    let mut late = shard.copies.missing.iter().filter(|copy| copy.reason == MissingReason::Behind);
+    let mut late =
+        shard.copies.missing.iter().filter(|copy| copy.reason == MissingReplicaReason::Behind);
     let delay = late.find(|copy| copy.node == node).and_then(|copy| copy.seconds);
     delay.map(|seconds| format!("{seconds} s")).or_else(|| shard.lag.get(&node).map(u64::to_string))
 }

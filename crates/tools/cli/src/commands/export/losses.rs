@@ -6,14 +6,14 @@ use crate::output::{OutputStyle, pluralize};
 
 /// What to do if an export would lose data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum OnLoss {
+pub enum DataLossPolicy {
     /// Abort the export without writing a file.
     Fail,
     Warn,
 }
 
 #[derive(Debug, Default)]
-pub struct ExportLosses {
+pub struct DataLossReport {
     /// Number of omitted keyspaces that do not correspond to a server database.
     pub keyspaces: u64,
     /// Number of keyspaces whose key and value types, as recorded by the embedded library, are
@@ -36,10 +36,10 @@ pub struct ExportLosses {
     pub deadlines: u64,
 }
 
-impl ExportLosses {
+impl DataLossReport {
     /// Reports any lost data, either as a warning or by failing with [`Exit::Input`], depending on
     /// `on_loss`.
-    pub fn warn_or_fail(&self, on_loss: OnLoss, style: OutputStyle) -> Result<()> {
+    pub fn warn_or_fail(&self, on_loss: DataLossPolicy, style: OutputStyle) -> Result<()> {
         const JSONL: &str = " (--format jsonl keeps that)";
         let all = [
             (self.keyspaces, "", "other keyspace", " (--keyspace exports one)"),
@@ -77,8 +77,8 @@ impl ExportLosses {
         let lost = lost.chain(unread).collect::<Vec<_>>().join(", ");
         match on_loss {
             _ if lost.is_empty() => {}
-            OnLoss::Warn => warn(style, Exit::Input, &format!("the export lacks {lost}")),
-            OnLoss::Fail => {
+            DataLossPolicy::Warn => warn(style, Exit::Input, &format!("the export lacks {lost}")),
+            DataLossPolicy::Fail => {
                 let failure = Failure::new(Exit::Input, format!("the export cannot keep {lost}"));
                 return Err(failure.with_hint_for(Exit::Input, "--allow-loss exports the rest"));
             }

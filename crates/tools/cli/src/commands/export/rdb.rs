@@ -9,7 +9,7 @@ use aryavarth_types::dump::{DumpReader, DumpedKey, DumpedValue};
 use aryavarth_types::rdb::{Format, RdbWriter};
 use aryavarth_types::types::{self, ValueType};
 
-use super::losses::ExportLosses;
+use super::losses::DataLossReport;
 use super::source::{ExportProgress, ExportSource, databases};
 use super::{CorruptionHandler, OnCorruption};
 use crate::exit::Exit;
@@ -17,7 +17,7 @@ use crate::failure::{Failure, Result};
 use crate::files::OutputFile;
 use crate::json_encoding::format_key_for_message;
 use crate::remote::now;
-use crate::store::{Directory, IterationControl, dump_failure};
+use crate::store::{Directory, IterationControl, failure_from_dump_error};
 
 type Writer<'t, 'a> = RdbWriter<Sink<'t, 'a>>;
 
@@ -29,7 +29,7 @@ pub fn write(
     target: &mut OutputFile<'_>,
     newest: Format,
     corruption: &mut CorruptionHandler,
-    lost: &mut ExportLosses,
+    lost: &mut DataLossReport,
 ) -> Result<u64> {
     let format = oldest_format(source, newest)?;
     let seconds = (now().0 / 1000).to_string();
@@ -51,8 +51,8 @@ pub fn write(
         }
         ExportSource::Server(_) => write_records(source, &mut writer, corruption, lost)?,
     };
-    lost.field_deadlines = writer.lost_field_deadlines();
-    lost.producers = writer.lost_producers();
+    lost.field_deadlines = writer.dropped_field_expiry_count();
+    lost.producers = writer.dropped_producer_state_count();
     writer.finish().map_err(failure)?;
     Ok(written)
 }
@@ -68,7 +68,7 @@ struct Features {
 /// Determines the oldest RDB version that can hold the data. This takes a separate pass over the
 /// keys, because the version is written in the file header.
 fn oldest_format(source: &mut ExportSource, newest: Format) -> Result<Format> {
-    let lost = &mut ExportLosses::default();
+    let lost = &mut DataLossReport::default();
     let mut format = Format::Redis7;
     if newest == format {
         return Ok(format);
@@ -85,13 +85,13 @@ fn oldest_format(source: &mut ExportSource, newest: Format) -> Result<Format> {
         format != newest
     };
     if let ExportSource::Directory(directory, _) = source {
-        let reader = DumpReader::new(&directory.store)?.skipping_unreadable();
+        let reader = DumpReader::new(&directory.store)?.skip_unreadable_elements();
         for (_, keyspace) in databases(directory, lost)? {
             // Ignore unreadable records here, because the main export pass reports them.
             for entry in keyspace.export()?.flatten() {
                 let has_deadlines =
                     reader.count_field_deadlines(&entry).is_ok_and(|count| count > 0);
-                let has_producers = reader.has_producers(&entry).unwrap_or(false);
+                let has_producers = reader.has_idempotent_producers(&entry).unwrap_or(false);
                 if !note(Features { has_deadlines, has_producers }) {
                     return Ok(newest);
                 }
@@ -102,7 +102,8 @@ fn oldest_format(source: &mut ExportSource, newest: Format) -> Result<Format> {
     source.for_each_record(&mut CorruptionHandler::stopping(), lost, &mut |_, record| {
         let deadlines = types::field_deadlines(record.tag, &record.value, UnixMillis(0));
         let has_producers = record.tag == ValueType::Stream.tag()
-            && types::unpack(record.tag, &record.value).is_some_and(|it| it.has_producers());
+            && types::unpack(record.tag, &record.value)
+                .is_some_and(|it| it.has_idempotent_producers());
         let features = Features { has_deadlines: !deadlines.is_empty(), has_producers };
         Ok(if note(features) { IterationControl::Continue } else { IterationControl::Stop })
     })?;
@@ -113,11 +114,11 @@ fn write_directory(
     directory: &Directory,
     writer: &mut Writer<'_, '_>,
     corruption: &mut CorruptionHandler,
-    lost: &mut ExportLosses,
+    lost: &mut DataLossReport,
 ) -> Result<u64> {
     let reader = match corruption.on_corruption {
         OnCorruption::Stop => DumpReader::new(&directory.store)?,
-        OnCorruption::LeaveOut => DumpReader::new(&directory.store)?.skipping_unreadable(),
+        OnCorruption::LeaveOut => DumpReader::new(&directory.store)?.skip_unreadable_elements(),
     };
     let mut counter = ExportProgress::new();
     let mut written = 0;
@@ -141,7 +142,7 @@ fn write_directory(
                         Ok(count) => written += count,
                         Err(error) => corruption.unreadable.skip_invalid(error, |other| {
                             other.downcast().map_or_else(
-                                |it| dump_failure(it).prefixed(&name),
+                                |it| failure_from_dump_error(it).with_prefix(&name),
                                 |TargetWriteError(failure)| failure,
                             )
                         })?,
@@ -149,7 +150,7 @@ fn write_directory(
                 }
                 Err(error) => corruption.leave_out_one(error)?,
             }
-            reader.take_unreadable().iter().for_each(|error| corruption.leave_out(error));
+            reader.take_read_errors().iter().for_each(|error| corruption.leave_out(error));
             counter.record_key();
         }
     }
@@ -160,7 +161,7 @@ fn write_records(
     source: &mut ExportSource,
     writer: &mut Writer<'_, '_>,
     corruption: &mut CorruptionHandler,
-    lost: &mut ExportLosses,
+    lost: &mut DataLossReport,
 ) -> Result<u64> {
     let mut selected = None;
     let mut written = 0;
@@ -210,5 +211,5 @@ impl Write for Sink<'_, '_> {
 }
 
 fn failure(error: io::Error) -> Failure {
-    error.downcast().map_or_else(dump_failure, |TargetWriteError(failure)| failure)
+    error.downcast().map_or_else(failure_from_dump_error, |TargetWriteError(failure)| failure)
 }

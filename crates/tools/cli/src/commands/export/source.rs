@@ -5,12 +5,12 @@ use aryavarth_topology::Database;
 use aryavarth_topology::reserved::{FUNCTIONS, FUNCTIONS_SETTING, is_reserved};
 use aryavarth_types::catalog::CatalogEntry;
 use aryavarth_types::types::{self, ValueType};
-use aryavarth_types::validity::{self, InvalidKey, ValueDefect};
+use aryavarth_types::validity::{self, InvalidKey, ValueValidationError};
 
-use super::losses::ExportLosses;
+use super::losses::DataLossReport;
 use super::{CorruptionHandler, OnCorruption};
 use crate::commands::unreadable::UnreadableKeys;
-use crate::commands::{Context, Location};
+use crate::commands::{Context, StoreLocation};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::json_encoding::{format_key_for_message, from_base64};
@@ -53,7 +53,7 @@ impl ExportProgress {
 impl ExportSource {
     pub fn open(context: &Context, on_corruption: OnCorruption) -> Result<ExportSource> {
         match (context.location(), on_corruption) {
-            (Location::Server(endpoint), OnCorruption::Stop) => {
+            (StoreLocation::Server(endpoint), OnCorruption::Stop) => {
                 Ok(ExportSource::Server(Box::new(RemoteStore::new(endpoint.connect()?))))
             }
             _ => {
@@ -78,7 +78,7 @@ impl ExportSource {
     pub fn is_single_database(&self) -> bool {
         match self {
             ExportSource::Directory(directory, _) => directory.is_named,
-            ExportSource::Server(server) => server.has_chosen_database(),
+            ExportSource::Server(server) => server.has_explicit_database(),
         }
     }
 
@@ -88,7 +88,7 @@ impl ExportSource {
         &mut self,
         context: &Context,
         corruption: &mut CorruptionHandler,
-        lost: &mut ExportLosses,
+        lost: &mut DataLossReport,
     ) -> Result<Vec<CatalogEntry>> {
         let stored = match self {
             _ if !context.includes_database_zero() => None,
@@ -114,7 +114,7 @@ impl ExportSource {
     pub fn for_each_record(
         &mut self,
         corruption: &mut CorruptionHandler,
-        lost: &mut ExportLosses,
+        lost: &mut DataLossReport,
         each: &mut dyn FnMut(u64, Record) -> Result<IterationControl>,
     ) -> Result<()> {
         let mut counter = ExportProgress::new();
@@ -132,7 +132,7 @@ impl ExportSource {
                     Ok(entry) if is_reserved(&entry.key) => None,
                     Ok(entry) => {
                         let large = &directory.large_collections;
-                        large.resolve(entry.into(), RecordDetail::Everything, &mut leave_out)?
+                        large.load_value(entry.into(), RecordDetail::Everything, &mut leave_out)?
                     }
                     Err(error) => leave_out(error).map(|()| None)?,
                 };
@@ -153,17 +153,19 @@ impl ExportSource {
 
 /// Checks that `import` would accept the record's value. Values of unknown types pass, because
 /// `import` copies them verbatim.
-fn check(record: &Record) -> std::result::Result<(), ValueDefect> {
+fn check(record: &Record) -> std::result::Result<(), ValueValidationError> {
     if record.tag == ValueTag::PLAIN || ValueType::from_record(record.tag, &record.value).is_none()
     {
         return Ok(());
     }
-    validity::check(&types::unpack(record.tag, &record.value).ok_or(ValueDefect::Malformed)?)
+    validity::validate_object(
+        &types::unpack(record.tag, &record.value).ok_or(ValueValidationError::Malformed)?,
+    )
 }
 
 fn catalog_of_server(
     server: &mut RemoteStore,
-    lost: &mut ExportLosses,
+    lost: &mut DataLossReport,
 ) -> Result<Vec<CatalogEntry>> {
     let mut entries = Vec::new();
     for read in [RemoteStore::libraries, RemoteStore::indexes] {
@@ -189,7 +191,7 @@ fn catalog_of_node(store: &KvStore) -> Option<Option<Vec<u8>>> {
 fn records_of_server(
     server: &mut RemoteStore,
     unreadable: &mut UnreadableKeys,
-    lost: &mut ExportLosses,
+    lost: &mut DataLossReport,
     each: &mut dyn FnMut(u64, Record) -> Result<IterationControl>,
 ) -> Result<()> {
     let query = Query { prefix: b"", span: KeyRange::default(), detail: RecordDetail::Everything };
@@ -198,7 +200,7 @@ fn records_of_server(
     for database in server.databases()? {
         server.select(database)?;
         counter.total += server.count(None)?;
-        server.list_items(&query, &mut |item| {
+        server.list_including_unreadable(&query, &mut |item| {
             counter.record_key();
             match item {
                 FetchedKey::Record(record) => flow = each(database, record)?,
@@ -226,7 +228,7 @@ fn records_of_server(
 
 /// Returns the keyspaces that a server would expose as databases, with their numbers, or just the
 /// keyspace that the user named.
-pub fn databases(directory: &Directory, lost: &mut ExportLosses) -> Result<Vec<(u64, Keyspace)>> {
+pub fn databases(directory: &Directory, lost: &mut DataLossReport) -> Result<Vec<(u64, Keyspace)>> {
     let found = match directory.is_named {
         true => vec![(0, directory.keyspace.clone())],
         false => all_databases(directory, lost)?,
@@ -235,7 +237,7 @@ pub fn databases(directory: &Directory, lost: &mut ExportLosses) -> Result<Vec<(
     Ok(found)
 }
 
-fn all_databases(directory: &Directory, lost: &mut ExportLosses) -> Result<Vec<(u64, Keyspace)>> {
+fn all_databases(directory: &Directory, lost: &mut DataLossReport) -> Result<Vec<(u64, Keyspace)>> {
     let mut found = Vec::new();
     for known in directory.keyspaces() {
         match database(&known.name) {
@@ -250,7 +252,7 @@ fn all_databases(directory: &Directory, lost: &mut ExportLosses) -> Result<Vec<(
 }
 
 fn open(context: &Context, on_corruption: OnCorruption) -> Result<(KvStore, Vec<Error>)> {
-    match context.read_directory(context.directory()?) {
+    match context.open_directory_for_read(context.directory()?) {
         Ok(store) => Ok((store, Vec::new())),
         // A malformed line in a KVS1 log does not trigger salvage: it is text that the user can
         // fix, and no store exists yet.

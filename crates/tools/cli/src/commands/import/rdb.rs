@@ -8,25 +8,25 @@ use std::path::Path;
 
 use aryavarth::UnixMillis;
 use aryavarth::limits::MAX_VALUE_LENGTH;
-use aryavarth_query::Definition;
+use aryavarth_query::IndexDefinition;
 use aryavarth_types::catalog::{self, IndexEntry};
 use aryavarth_types::glob::Pattern;
 use aryavarth_types::rdb::{
     RdbEntry, RdbError, RdbItem, RdbReader, RdbValue, catalog_entry_from_library,
 };
 use aryavarth_types::types;
-use aryavarth_types::validity::ValueDefect;
+use aryavarth_types::validity::ValueValidationError;
 use serde_json::json;
 
-use crate::arguments::Import;
+use crate::arguments::ImportArgs;
 use crate::commands::batch_writer::{AcknowledgeMode, BatchWriter, OnRejectedRecord};
 use crate::commands::definitions::{DefinitionImporter, display_name};
 use crate::commands::skipped::SkipReport;
 use crate::commands::unreadable::UnreadableKeys;
-use crate::commands::{Context, Location, import};
+use crate::commands::{Context, StoreLocation, import};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
-use crate::files::{FileArg, InputFile, record_rdb_file};
+use crate::files::{FileArg, InputFile, mark_rdb_superseded};
 use crate::formats::Operation;
 use crate::json_encoding::format_key_for_message;
 use crate::output::{Output, OutputStyle, pluralize};
@@ -42,7 +42,7 @@ const PROGRESS_STEP: u64 = 1024;
 pub fn run(
     source: InputFile,
     name: &str,
-    arguments: &Import,
+    arguments: &ImportArgs,
     context: &Context,
     output: &mut Output,
 ) -> Result<()> {
@@ -52,7 +52,7 @@ pub fn run(
     let mut rdb = RdbReader::open(source.into_reader(), MAX_VALUE_LENGTH).map_err(fail)?;
     // Read the first item before opening the store, so that an invalid file does not create an
     // empty store.
-    let first = rdb.read().map_err(fail)?;
+    let first = rdb.read_item().map_err(fail)?;
     let acknowledge = AcknowledgeMode::from_arguments(arguments);
     let mut filler =
         BatchWriter::new(context.open_for_ingest()?, arguments.batch, acknowledge, output);
@@ -71,18 +71,18 @@ pub fn run(
     let (stored, outcome) = skipped.finish(filler, read, style);
     let part = pluralize(stored, "record");
     outcome.map_err(|failure| match stored {
-        0 => failure.prefixed("after 0 records"),
-        _ => failure.after_partial_progress(&part),
+        0 => failure.with_prefix("after 0 records"),
+        _ => failure.with_partial_progress(&part),
     })?;
-    if let Location::Directory(directory) = context.location()
+    if let StoreLocation::Directory(directory) = context.location()
         && let Some(FileArg::File(file)) = &arguments.file
     {
-        record_rdb_file(directory, file)?;
+        mark_rdb_superseded(directory, file)?;
     }
     if style == OutputStyle::Json || acknowledge == AcknowledgeMode::Nothing {
         let mut json = json!({ "records": stored, "skipped": skipped });
         let mut text = format!("imported {part}{}", skipped.summary_suffix());
-        unreadable.add_to_result(&mut json, &mut text);
+        unreadable.append_skipped_count(&mut json, &mut text);
         output.print_result(&json, &text)?;
     }
     skipped.warn_or_fail(arguments, style)
@@ -100,10 +100,12 @@ fn failure(name: &str, error: RdbError, context: &Context) -> Failure {
 /// Returns whether the server address selects a database other than 0.
 fn has_target(context: &Context) -> bool {
     match context.location() {
-        Location::Server(endpoint) => endpoint.address.database.is_some_and(|number| number != 0),
+        StoreLocation::Server(endpoint) => {
+            endpoint.address.database.is_some_and(|number| number != 0)
+        }
         // No check is needed for a directory, because switching databases already fails if
         // `--keyspace` was given.
-        Location::Directory(_) => false,
+        StoreLocation::Directory(_) => false,
     }
 }
 
@@ -118,7 +120,7 @@ pub struct DatabaseMapping {
 }
 
 impl DatabaseMapping {
-    pub fn new(arguments: &Import, context: &Context) -> DatabaseMapping {
+    pub fn new(arguments: &ImportArgs, context: &Context) -> DatabaseMapping {
         DatabaseMapping { only: arguments.db, has_target: has_target(context), current: 0 }
     }
 
@@ -168,7 +170,7 @@ impl Loader<'_, '_> {
                 }
                 RdbItem::Library(code) => {
                     let entry = catalog_entry_from_library(code);
-                    self.skipped.store_entry(&entry, &mut self.definitions, self.filler)?;
+                    self.skipped.store_catalog_entry(&entry, &mut self.definitions, self.filler)?;
                 }
                 RdbItem::Index(index) => self.store_index(index)?,
                 RdbItem::Entry(entry) if is_wanted && self.matches(&entry.key) => {
@@ -181,7 +183,7 @@ impl Loader<'_, '_> {
             if seen.is_multiple_of(PROGRESS_STEP) {
                 progress.update(rdb.offset(), length);
             }
-            next = rdb.read().map_err(fail)?;
+            next = rdb.read_item().map_err(fail)?;
         }
         Ok(())
     }
@@ -189,14 +191,14 @@ impl Loader<'_, '_> {
     /// Imports a search index definition. If it uses Redis options that are unsupported here, the
     /// index is skipped with a warning and its keys are still imported.
     fn store_index(&mut self, index: IndexEntry) -> Result<()> {
-        let checked = Definition::from_entry(&index);
+        let checked = IndexDefinition::from_entry(&index);
         let index = &catalog::CatalogEntry::Index(index);
         if let Err(error) = checked {
             self.definitions.warn(index, &error.to_string().escape_debug().to_string());
             self.skipped.other_data.push(display_name(index));
             return Ok(());
         }
-        self.skipped.store_entry(index, &mut self.definitions, self.filler)
+        self.skipped.store_catalog_entry(index, &mut self.definitions, self.filler)
     }
 
     fn matches(&self, key: &[u8]) -> bool {
@@ -213,10 +215,10 @@ impl Loader<'_, '_> {
         let packed = match value {
             RdbValue::Object(object) => types::pack(object),
             RdbValue::Malformed | RdbValue::Substring { .. } | RdbValue::Commands(_) => {
-                Err(ValueDefect::Malformed)
+                Err(ValueValidationError::Malformed)
             }
             // Old Redis releases sometimes saved empty collections. Skip them, as Redis does.
-            RdbValue::Invalid(ValueDefect::Empty) => return Ok(()),
+            RdbValue::Invalid(ValueValidationError::Empty) => return Ok(()),
             RdbValue::Invalid(defect) => Err(defect),
             RdbValue::TooLong => {
                 skipped.record_oversized_value(&key);
@@ -232,6 +234,6 @@ impl Loader<'_, '_> {
                 .unreadable
                 .skip(&format!("{} has a corrupt or invalid value", format_key_for_message(&key)));
         };
-        skipped.store(Operation::Set { key, value, tag, expires_at }, self.filler)
+        skipped.store_or_skip(Operation::Set { key, value, tag, expires_at }, self.filler)
     }
 }

@@ -8,13 +8,13 @@ use indicatif::HumanBytes;
 use super::indexes;
 use super::losses::{self, EXAMPLES};
 use super::servers::{Master, MigrationSource, MigrationTarget, get_numeric_setting};
-use crate::arguments::Migrate;
+use crate::arguments::MigrateArgs;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result, warn};
 use crate::output::{OutputStyle, pluralize};
 use crate::progress::{Progress, Unit};
 use crate::remote::{
-    CommandEffect, KeyFilter, KeyScanner, ServerConnection, search_indexes, unexpected_reply_error,
+    CommandAccess, KeyFilter, KeyScanner, ServerConnection, search_indexes, unexpected_reply_error,
 };
 
 /// Keys in error messages are truncated to this many bytes.
@@ -26,7 +26,7 @@ const NO_TYPE: &str = "none";
 pub(super) fn run(
     source: &mut MigrationSource,
     target: &mut MigrationTarget,
-    arguments: &Migrate,
+    arguments: &MigrateArgs,
     style: OutputStyle,
 ) -> Result<u64> {
     check_target(source, target, arguments)?;
@@ -64,7 +64,7 @@ pub(super) fn run(
     let keys = (refused > 0).then(|| format!("{} ({examples})", pluralize(refused, "key")));
     let lost = [
         keys,
-        indexes::describe_unsupported(source, target)?,
+        indexes::describe_unsupported_indexes(source, target)?,
         losses::describe_missing_users(source, target, style)?,
     ];
     let lost = lost.into_iter().flatten().collect::<Vec<_>>().join(", ");
@@ -85,7 +85,7 @@ pub(super) fn run(
 fn check_target(
     source: &MigrationSource,
     target: &mut MigrationTarget,
-    arguments: &Migrate,
+    arguments: &MigrateArgs,
 ) -> Result<()> {
     let nodes = target.for_each_node(|link| link.info("default"))?;
     let name = target.link.name().to_owned();
@@ -142,9 +142,9 @@ struct KeySearch {
 
 impl KeySearch {
     fn check_database(&mut self, link: &mut ServerConnection, database: u64) -> Result<()> {
-        let modules = link.try_query(&cmd("MODULE").arg("LIST"), CommandEffect::Reads)?;
+        let modules = link.try_query(&cmd("MODULE").arg("LIST"), CommandAccess::Reads)?;
         // Redis 8.8 has a built-in array type, so unsupported types can exist even without modules.
-        let arrays = link.try_query(&cmd("ACL").arg("CAT").arg("array"), CommandEffect::Reads)?;
+        let arrays = link.try_query(&cmd("ACL").arg("CAT").arg("array"), CommandAccess::Reads)?;
         let lacks_arrays = match arrays {
             Value::Error(error) => {
                 matches!(error.reason(), ErrorReason::UnknownCommand | ErrorReason::UnknownWord)
@@ -154,7 +154,7 @@ impl KeySearch {
         let may_have_other_types =
             !matches!(modules, Value::Array(list) if list.is_empty()) || !lacks_arrays;
         let mut pages = KeyScanner::start(KeyFilter::default());
-        while let Some(keys) = pages.next(link)? {
+        while let Some(keys) = pages.next_page(link)? {
             let mut types = if may_have_other_types { types(link, &keys)? } else { Vec::new() };
             types.resize(keys.len(), NO_TYPE.to_owned());
             for (key, type_name) in keys.iter().zip(types) {
@@ -185,10 +185,10 @@ impl KeySearch {
 
 fn types(link: &mut ServerConnection, keys: &[Vec<u8>]) -> Result<Vec<String>> {
     let mut requests = Vec::new();
-    keys.iter().for_each(|key| cmd("TYPE").arg(key).pack_into(&mut requests));
+    keys.iter().for_each(|key| cmd("TYPE").arg(key).encode_into(&mut requests));
     link.send(&requests)
-        .map_err(|broken| link.connection_lost_error(&broken, CommandEffect::Reads))?;
-    let type_name = |_| match link.read_ok_reply(CommandEffect::Reads)? {
+        .map_err(|broken| link.connection_lost_error(&broken, CommandAccess::Reads))?;
+    let type_name = |_| match link.read_ok_reply(CommandAccess::Reads)? {
         Value::Simple(name) => Ok(name),
         other => Err(unexpected_reply_error("TYPE", &other, link.name())),
     };

@@ -6,16 +6,16 @@ use indicatif::HumanBytes;
 
 use super::POLL_INTERVAL;
 use super::servers::MigrationTarget;
-use crate::arguments::Migrate;
+use crate::arguments::MigrateArgs;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 
 /// Fails if any node's data exceeds its `maxmemory`, unless `--allow-over-maxmemory` was given.
-pub(super) fn check(target: &mut MigrationTarget, arguments: &Migrate) -> Result<()> {
+pub(super) fn check(target: &mut MigrationTarget, arguments: &MigrateArgs) -> Result<()> {
     if arguments.allow_over_maxmemory {
         return Ok(());
     }
-    for mut link in target.reachable_nodes()? {
+    for mut link in target.connect_to_reachable_nodes()? {
         let mut info = link.info("memory")?;
         while info.numeric_field("aryavarth_counting_data") == Some(1) {
             std::thread::sleep(POLL_INTERVAL);

@@ -21,12 +21,12 @@ use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use super::data_limit;
 use super::servers::{Master, MigrationSource, MigrationTarget, get_numeric_setting};
-use crate::arguments::{Finish, Migrate};
+use crate::arguments::{FinishMigrationArgs, MigrateArgs};
 use crate::commands::Context;
 use crate::exit::Exit;
 use crate::failure::{Failure, Result, warn};
 use crate::output::Output;
-use crate::remote::{CommandEffect, ServerConnection, ServerKind};
+use crate::remote::{CommandAccess, ServerConnection, ServerKind};
 
 /// Limit on the wait for the final writes, during which neither server is writable.
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
@@ -65,7 +65,7 @@ impl ReplicaRequirement {
         // at once.
         for (name, value) in [(REQUIRED_REPLICAS, self.replicas), (MAX_LAG, self.max_lag)] {
             let set = cmd("CONFIG").arg("SET").arg(name).number_arg(value);
-            if let Value::Error(_) = link.try_query(&set, CommandEffect::Writes)? {
+            if let Value::Error(_) = link.try_query(&set, CommandAccess::Writes)? {
                 return Err(cannot_stop_writes(link));
             }
         }
@@ -74,8 +74,8 @@ impl ReplicaRequirement {
 }
 
 pub(super) fn run(
-    migrate: &Migrate,
-    arguments: &Finish,
+    migrate: &MigrateArgs,
+    arguments: &FinishMigrationArgs,
     mut target: MigrationTarget,
     context: &Context,
     output: &mut Output,
@@ -90,7 +90,7 @@ pub(super) fn run(
     }
     super::await_catching_up(&mut source, &mut target)?;
     let has_indexes =
-        super::indexes::await_matching_indexes(&source, &mut target, output.style())? > 0;
+        super::indexes::wait_for_index_builds(&source, &mut target, output.style())? > 0;
     data_limit::check(&mut target, migrate)?;
     if arguments.writers_stopped {
         check_quiet(&mut source)?;
@@ -108,20 +108,20 @@ pub(super) fn run(
     let pause = clock.monotonic().saturating_sub(begun).as_millis() as u64;
     // Reset `skip-unreadable`, because `--allow-loss` applies to one migration only. A failure is
     // just a warning, since the migration is already complete.
-    if target.configure(&super::skip_unreadable("no")).is_err() {
+    if target.send_to_all_nodes(&super::skip_unreadable("no")).is_err() {
         warn(output.style(), Exit::OutcomeUnknown, "skip-unreadable may still be set on a node");
     }
     if target.mode == Some(Mode::Replicated) {
         // Remove the old server's credentials, which the nodes would otherwise keep even across
         // restarts.
         let forget = cmd("CONFIG").arg("CLUSTER-UNSET").arg("masteruser").arg("masterauth");
-        if target.link.query(&forget, CommandEffect::Writes).is_err() {
+        if target.link.query(&forget, CommandAccess::Writes).is_err() {
             warn(output.style(), Exit::OutcomeUnknown, "masterauth may still be set");
         }
     }
     if matches!(get_numeric_setting(&mut target.link, "replica-priority"), Ok(Some(0))) {
         let promotable = cmd("CONFIG").arg("SET").arg("replica-priority").number_arg(100);
-        if target.configure(&promotable).is_err() {
+        if target.send_to_all_nodes(&promotable).is_err() {
             warn(output.style(), Exit::OutcomeUnknown, "replica-priority may still be 0");
         }
     }
@@ -144,7 +144,7 @@ pub(super) fn run(
 }
 
 fn connect_source(
-    arguments: &Finish,
+    arguments: &FinishMigrationArgs,
     target: &mut MigrationTarget,
     context: &Context,
     output: &Output,
@@ -193,7 +193,7 @@ fn check_quiet(source: &mut MigrationSource) -> Result<()> {
 /// Stops replication with `REPLICAOF KEEP DATA`. Unlike `NO ONE`, this is rejected if the target
 /// has just started loading a new snapshot or would load one at its next startup.
 fn end_following(target: &mut MigrationTarget) -> Result<()> {
-    target.link.query(&cmd("REPLICAOF").arg("KEEP").arg("DATA"), CommandEffect::Writes).map(drop)
+    target.link.query(&cmd("REPLICAOF").arg("KEEP").arg("DATA"), CommandAccess::Writes).map(drop)
 }
 
 /// Blocks writes on the source, waits for the last ones to replicate, and promotes the target. On
@@ -201,7 +201,7 @@ fn end_following(target: &mut MigrationTarget) -> Result<()> {
 fn cut_over(
     source: &mut MigrationSource,
     target: &mut MigrationTarget,
-    migrate: &Migrate,
+    migrate: &MigrateArgs,
     output: &Output,
 ) -> Result<()> {
     let mut before = Vec::new();
@@ -230,7 +230,7 @@ fn cut_over(
         // standalone server's rejection is conclusive.
         let is_refused = target.mode.is_none() && !failure.has_exit_code(Exit::OutcomeUnknown);
         if !is_refused || !matches!(target.replication_info(), Ok(Some(_))) {
-            return Err(failure.after_partial_progress(
+            return Err(failure.with_partial_progress(
                 "the old server may refuse writes now: repeat this command",
             ));
         }
@@ -238,7 +238,7 @@ fn cut_over(
     }
     for (Master { link, .. }, before) in source.masters.iter().zip(before) {
         // Use a new connection, because the original may be broken or have a reply in flight.
-        if link.open_another().and_then(|mut it| before.apply(&mut it)).is_err() {
+        if link.open_second_connection().and_then(|mut it| before.apply(&mut it)).is_err() {
             let text = format!("{} may refuse writes: check its {REQUIRED_REPLICAS}", link.name());
             warn(output.style(), Exit::OutcomeUnknown, &text);
         }
@@ -263,9 +263,9 @@ fn await_last_writes(
     // after they commit.
     let wait = cmd("WAIT").number_arg(1).number_arg(LONGEST_PAUSE.as_millis() as u64);
     for master in &mut source.masters {
-        master.link.try_query(&wait, CommandEffect::Reads)?;
+        master.link.try_query(&wait, CommandAccess::Reads)?;
     }
-    let ends = source.positions()?;
+    let ends = source.replication_positions()?;
     while clock.monotonic() < deadline && !interrupted.load(Ordering::Relaxed) {
         let info = target.replication_info()?.ok_or_else(|| target.not_replicating_error())?;
         if info.get("master_link_status") == Some("up") && target.lag(&info, &ends)? == 0 {

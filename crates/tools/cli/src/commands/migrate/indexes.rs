@@ -10,10 +10,10 @@ use super::servers::{MigrationSource, MigrationTarget, get_setting};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result, warn};
 use crate::output::{OutputStyle, pluralize};
-use crate::remote::{CommandEffect, ServerConnection, ServerKind, search_indexes};
+use crate::remote::{CommandAccess, ServerConnection, ServerKind, search_indexes};
 
 /// Describes the indexes that the target cannot create, or returns `None` if it supports them all.
-pub(super) fn describe_unsupported(
+pub(super) fn describe_unsupported_indexes(
     source: &mut MigrationSource,
     target: &mut MigrationTarget,
 ) -> Result<Option<String>> {
@@ -25,14 +25,14 @@ pub(super) fn describe_unsupported(
     master.link.select(0)?;
     let mut problems = Vec::new();
     for name in search_indexes(&mut master.link)? {
-        let ask = |command: &Command| master.link.try_query(command, CommandEffect::Reads);
+        let ask = |command: &Command| master.link.try_query(command, CommandAccess::Reads);
         let why = match SearchIndex::fetch(&name, ask)? {
             _ if master.info.get("valkey_version").is_some() => {
                 "the indexes of Valkey are not supported".to_owned()
             }
             Ok(index) => {
                 let check = index.words.iter().fold(cmd("FT._CHECK").arg(&name), Command::arg);
-                let Value::Error(error) = target.link.try_query(&check, CommandEffect::Reads)?
+                let Value::Error(error) = target.link.try_query(&check, CommandAccess::Reads)?
                 else {
                     continue;
                 };
@@ -47,13 +47,13 @@ pub(super) fn describe_unsupported(
 
 /// Waits until the target has built all of the source's indexes, and returns their number. Fails if
 /// one is missing or differs, unless the migration allows data loss.
-pub(super) fn await_matching_indexes(
+pub(super) fn wait_for_index_builds(
     source: &MigrationSource,
     target: &mut MigrationTarget,
     style: OutputStyle,
 ) -> Result<usize> {
-    let mut old_server = source.masters[0].link.open_another()?;
-    let mut new_server = target.link.open_another()?;
+    let mut old_server = source.masters[0].link.open_second_connection()?;
+    let mut new_server = target.link.open_second_connection()?;
     for link in [&mut old_server, &mut new_server] {
         link.select(0)?;
     }
@@ -87,7 +87,7 @@ fn built(
     // Disable the timeout, because the server waits for the index before replying.
     link.set_timeout(None);
     loop {
-        match link.try_query(&cmd("FT.INFO").arg(name), CommandEffect::Reads)? {
+        match link.try_query(&cmd("FT.INFO").arg(name), CommandAccess::Reads)? {
             Value::Error(error) if error.reason() == ErrorReason::IndexBuilding => {
                 std::thread::sleep(POLL_INTERVAL)
             }

@@ -6,7 +6,7 @@ use super::servers::{MigrationSource, MigrationTarget, get_setting};
 use crate::exit::Exit;
 use crate::failure::{Result, warn};
 use crate::output::{OutputStyle, pluralize};
-use crate::remote::{CommandEffect, ServerConnection};
+use crate::remote::{CommandAccess, ServerConnection};
 
 /// Maximum number of example names listed in one message.
 pub(super) const EXAMPLES: usize = 5;
@@ -72,7 +72,7 @@ fn is_open(link: &mut ServerConnection) -> Result<Option<bool>> {
 
 /// Runs a command that returns a list of strings. Returns `None` if the server rejects it.
 fn names(link: &mut ServerConnection, command: &Command) -> Result<Option<Vec<String>>> {
-    let Value::Array(names) = link.try_query(command, CommandEffect::Reads)? else {
+    let Value::Array(names) = link.try_query(command, CommandAccess::Reads)? else {
         return Ok(None);
     };
     let text = |name: Value| match name {

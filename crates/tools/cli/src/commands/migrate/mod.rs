@@ -27,13 +27,13 @@ use aryavarth_resp::{Command, ErrorKind, cmd};
 use serde_json::json;
 
 use self::servers::{MigrationSource, MigrationTarget};
-use super::{Context, Location};
-use crate::arguments::{Migrate, MigrateCommand};
+use super::{Context, StoreLocation};
+use crate::arguments::{MigrateArgs, MigrateCommand};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::output::{Output, pluralize};
 use crate::progress::{Progress, Unit};
-use crate::remote::CommandEffect;
+use crate::remote::CommandAccess;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the target must keep reporting an error before the migration fails. The target retries
@@ -43,8 +43,8 @@ const FAILED_AFTER: Duration = Duration::from_secs(3);
 /// snapshot automatically afterwards.
 const ELECTION_GRACE_PERIOD: Duration = Duration::from_secs(60);
 
-pub fn run(arguments: &Migrate, context: &Context, output: &mut Output) -> Result<()> {
-    let Location::Server(endpoint) = context.location() else {
+pub fn run(arguments: &MigrateArgs, context: &Context, output: &mut Output) -> Result<()> {
+    let StoreLocation::Server(endpoint) = context.location() else {
         return Err(Failure::new(Exit::Usage, "name the server that takes over with --to"));
     };
     let mut target = MigrationTarget::connect(endpoint)?;
@@ -67,13 +67,13 @@ pub fn run(arguments: &Migrate, context: &Context, output: &mut Output) -> Resul
         return Ok(());
     }
     if arguments.allow_loss {
-        target.configure(&skip_unreadable("yes"))?;
+        target.send_to_all_nodes(&skip_unreadable("yes"))?;
     }
     follow(&source, &mut target)?;
     await_snapshot(&mut target)?;
     let lag = await_catching_up(&mut source, &mut target)?;
     data_limit::check(&mut target, arguments)?;
-    indexes::await_matching_indexes(&source, &mut target, output.style())?;
+    indexes::wait_for_index_builds(&source, &mut target, output.style())?;
     let finish = endpoint.command_line().append_unquoted("migrate finish");
     let text = format!(
         "{} has caught up with {}, and follows it. Clients can read from both.\n\
@@ -105,10 +105,10 @@ fn follow(source: &MigrationSource, target: &mut MigrationTarget) -> Result<()> 
         .arg("tls-replication")
         .arg(if endpoint.tls.is_some() { "yes" } else { "no" });
     // Configure every node, because any of them may end up replicating from the source.
-    target.configure(&settings)?;
+    target.send_to_all_nodes(&settings)?;
     let address = &source.named;
     let replica_of = cmd("REPLICAOF").arg(&address.host).number_arg(address.port.into());
-    target.link.query(&replica_of, CommandEffect::Writes).map(drop)
+    target.link.query(&replica_of, CommandAccess::Writes).map(drop)
 }
 
 /// Waits until the target has loaded the source's snapshot, and returns its `INFO replication`.
@@ -144,7 +144,7 @@ fn await_snapshot(target: &mut MigrationTarget) -> Result<Info> {
 /// Returns whether to give up on a target that reports `error` and has made no progress for
 /// `failing_for`.
 fn should_give_up(error: Option<&str>, failing_for: Duration) -> bool {
-    let timeout = |error: &str| match ErrorKind::of(error) {
+    let timeout = |error: &str| match ErrorKind::from_error_text(error) {
         ErrorKind::TryAgain => ELECTION_GRACE_PERIOD,
         _ => FAILED_AFTER,
     };
@@ -155,7 +155,7 @@ fn should_give_up(error: Option<&str>, failing_for: Duration) -> bool {
 /// the remaining replication lag in bytes.
 fn await_catching_up(source: &mut MigrationSource, target: &mut MigrationTarget) -> Result<u64> {
     let mut progress = Progress::new("catching up", Unit::Bytes);
-    let mut wanted = source.positions()?;
+    let mut wanted = source.replication_positions()?;
     let mut most = 0;
     loop {
         std::thread::sleep(POLL_INTERVAL);
@@ -163,7 +163,7 @@ fn await_catching_up(source: &mut MigrationSource, target: &mut MigrationTarget)
         // new one.
         let info = await_snapshot(target)?;
         let missing = target.lag(&info, &wanted)?;
-        let newest = source.positions()?;
+        let newest = source.replication_positions()?;
         let lag = target.lag(&info, &newest)?;
         if missing == 0 {
             return Ok(lag);

@@ -6,11 +6,13 @@ use aryavarth_client::{Address, Info, NodeAddress};
 use aryavarth_resp::{Command, Value, cmd};
 use aryavarth_topology::Mode;
 
-use crate::commands::{Context, address, cluster};
+use crate::commands::{Context, cluster, parse_address_option};
 use crate::exit::Exit;
 use crate::failure::{Failure, Result};
 use crate::output::Output;
-use crate::remote::{CommandEffect, Endpoint, Leaders, OnClose, ServerConnection, ServerKind};
+use crate::remote::{
+    CommandAccess, DisconnectPolicy, Endpoint, ServerConnection, ServerKind, SlotLeaders,
+};
 
 /// Maximum number of polls while waiting for a target node to start or stop replicating.
 const ATTEMPTS: usize = 100;
@@ -66,9 +68,9 @@ impl MigrationSource {
         context: &Context,
         output: &Output,
     ) -> Result<MigrationSource> {
-        let address = address("the old server", url, output.style())?;
+        let address = parse_address_option("the old server", url, output.style())?;
         let mut named = NodeAddress { host: address.host.clone(), port: address.port };
-        let endpoint = Endpoint::from_url(context.server(), address)?;
+        let endpoint = Endpoint::from_url(context.connection_args(), address)?;
         let mut link = endpoint.connect()?;
         let info = link.info("default")?;
         let places = match info.mode() {
@@ -78,7 +80,7 @@ impl MigrationSource {
                 vec![place]
             }
             Some("cluster") if ServerKind::from_info(&info) == ServerKind::Redis => {
-                Leaders::fetch(&mut link)?
+                SlotLeaders::fetch(&mut link)?
                     .map_or(Vec::new(), |leaders| leaders.addresses().to_vec())
             }
             Some("cluster") => {
@@ -112,7 +114,7 @@ impl MigrationSource {
     }
 
     /// Returns the current replication position of every master.
-    pub fn positions(&mut self) -> Result<Vec<ReplicationPosition>> {
+    pub fn replication_positions(&mut self) -> Result<Vec<ReplicationPosition>> {
         self.masters.iter_mut().map(Master::position).collect()
     }
 }
@@ -144,7 +146,7 @@ impl Master {
     fn slots(&mut self) -> Result<String> {
         /// Number of fields that precede the slots in a line of `CLUSTER NODES`.
         const FIELDS: usize = 8;
-        let reply = self.link.query(&cmd("CLUSTER").arg("NODES"), CommandEffect::Reads)?;
+        let reply = self.link.query(&cmd("CLUSTER").arg("NODES"), CommandAccess::Reads)?;
         let nodes = if let Value::Bulk(nodes) = &reply { &nodes[..] } else { &[] };
         let nodes = String::from_utf8_lossy(nodes);
         let own = nodes.lines().find(|line| line.contains(" myself,")).unwrap_or_default();
@@ -170,11 +172,14 @@ impl MigrationTarget {
     pub fn connect(endpoint: &Endpoint) -> Result<MigrationTarget> {
         // Retry on disconnect, because a replicated server closes client connections when it elects
         // a leader.
-        let mut link = Endpoint { on_close: OnClose::Repeat, ..endpoint.clone() }.connect()?;
+        let mut link =
+            Endpoint { on_close: DisconnectPolicy::Repeat, ..endpoint.clone() }.connect()?;
         let info = link.info("default")?;
         let status = match ServerKind::from_info(&info) {
             ServerKind::Standalone => None,
-            ServerKind::Cluster => Some(cluster::fetch_status(&mut link.open_another()?)?),
+            ServerKind::Cluster => {
+                Some(cluster::fetch_status(&mut link.open_second_connection()?)?)
+            }
             ServerKind::Redis => {
                 let failure =
                     Failure::new(Exit::Refused, format!("{} is no Aryavarth", link.name()));
@@ -233,9 +238,9 @@ impl MigrationTarget {
 
     /// Opens a new connection to every reachable node. In a replicated server, each connection is
     /// pinned to its node.
-    pub fn reachable_nodes(&self) -> Result<Vec<ServerConnection>> {
+    pub fn connect_to_reachable_nodes(&self) -> Result<Vec<ServerConnection>> {
         if self.mode.is_none() {
-            return Ok(vec![self.link.open_another()?]);
+            return Ok(vec![self.link.open_second_connection()?]);
         }
         let links = self.nodes.iter().filter_map(|node| self.link.connect_to_node(node).ok());
         let pin = |mut link: ServerConnection| {
@@ -248,8 +253,8 @@ impl MigrationTarget {
     }
 
     /// Sends a command to each node.
-    pub fn configure(&mut self, command: &Command) -> Result<()> {
-        self.for_each_node(|link| link.query(command, CommandEffect::Writes)).map(drop)
+    pub fn send_to_all_nodes(&mut self, command: &Command) -> Result<()> {
+        self.for_each_node(|link| link.query(command, CommandAccess::Writes)).map(drop)
     }
 
     /// Waits until every reachable node has stopped replicating from the source and accepts writes.
@@ -337,7 +342,7 @@ pub(super) fn get_numeric_setting(link: &mut ServerConnection, name: &str) -> Re
 
 /// Reads a setting with `CONFIG GET`. Returns `None` if the server does not expose it.
 pub(super) fn get_setting(link: &mut ServerConnection, name: &str) -> Result<Option<String>> {
-    let reply = link.try_query(&cmd("CONFIG").arg("GET").arg(name), CommandEffect::Reads)?;
+    let reply = link.try_query(&cmd("CONFIG").arg("GET").arg(name), CommandAccess::Reads)?;
     let Value::Array(pair) = reply else { return Ok(None) };
     let Some(Value::Bulk(value)) = pair.get(1) else { return Ok(None) };
     Ok(Some(String::from_utf8_lossy(value).into_owned()))

@@ -17,7 +17,7 @@
 //! ```
 
 use aryavarth_types::rdb::{Consumer, ConsumerGroup, EntryId, PendingEntry, Stream, StreamEntry};
-use aryavarth_types::stream::{IdempotentMessage, IdempotentProducers, Retention, StreamId};
+use aryavarth_types::stream::{IdempotentMessage, IdempotentProducers, MessageRetention, StreamId};
 use serde::{Deserialize, Serialize};
 
 use super::parts::{JsonBytes, JsonEntryId};
@@ -57,7 +57,7 @@ impl From<IdempotentProducers> for JsonProducers {
                 JsonEntryId(EntryId::new(id.millis, id.sequence)),
             )
         });
-        let Retention { seconds: duration, max_size } = retention;
+        let MessageRetention { seconds: duration, max_size } = retention;
         JsonProducers { duration, max_size, added, duplicates, messages: messages.collect() }
     }
 }
@@ -69,7 +69,7 @@ impl From<JsonProducers> for IdempotentProducers {
             messages.into_iter().map(|(JsonBytes(producer), JsonBytes(name), JsonEntryId(id))| {
                 (IdempotentMessage { producer, name }, StreamId::new(id.millis, id.number))
             });
-        let retention = Retention { seconds, max_size };
+        let retention = MessageRetention { seconds, max_size };
         IdempotentProducers {
             retention,
             added,

@@ -43,7 +43,7 @@ type Words = Vec<Vec<u8>>;
 
 /// Decodes the indexes in the data of module type `id`, along with any unsupported features they
 /// use. Returns `None` if the encoding is unknown.
-pub(super) fn read(id: u64, bytes: &[u8]) -> Option<Vec<RdbItem>> {
+pub(super) fn decode_indexes(id: u64, bytes: &[u8]) -> Option<Vec<RdbItem>> {
     let mut room = MAX_MEMORY;
     let mut take = |bytes| room.checked_sub(bytes).map(|left| room = left).is_some();
     let mut reader = Reader::with_memory_accounting(bytes, MAX_MEMORY, &mut take);

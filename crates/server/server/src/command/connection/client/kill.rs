@@ -68,7 +68,7 @@ pub(crate) fn kill(
     }
     let filter = parse(cx, args)?;
     let killed = kill_all(cx, &filter);
-    reply.count(killed);
+    reply.unsigned_integer(killed);
     Ok(())
 }
 
@@ -129,7 +129,7 @@ fn kill_all(cx: &mut ServerContext<'_, '_>, filter: &Filter) -> usize {
         live_clients(cx).iter().filter(|it| filter.matches(it) && Kind::of(it) != Kind::Master)
     {
         if client.id() != cx.session.client().id() {
-            cx.server().workers.kill(client);
+            cx.server().workers.kill_client(client);
         } else if filter.oneself == Oneself::Included {
             // Close the caller's own connection gracefully, so that it still receives the reply.
             cx.session.close();

@@ -150,7 +150,7 @@ pub(super) fn tracking(
         reply.ok();
         return Ok(());
     }
-    let caching = check(&options, cx.session.tracking())?;
+    let caching = check(&options, cx.session.tracking_mode())?;
     if options.is_broadcast {
         check_prefixes(&notifier.tracking().prefixes(cx.session.client().id()), &options.prefixes)?;
     }
@@ -170,7 +170,7 @@ pub(super) fn caching(
     args: Args<'_>,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let Some(mode) = cx.session.tracking() else {
+    let Some(mode) = cx.session.tracking_mode() else {
         return Err(CommandError::text(
             "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN \
              or OPTOUT mode enabled",
@@ -188,7 +188,7 @@ pub(super) fn caching(
             ));
         }
         (false, false) => return Err(CommandError::Syntax),
-        _ => cx.session.begin_caching_exception(),
+        _ => cx.session.begin_caching_override(),
     }
     reply.ok();
     Ok(())
@@ -212,13 +212,14 @@ pub(super) fn tracking_info(
 ) -> CommandResult {
     let client = cx.session.client();
     let is_broken = client.has_broken_redirection();
-    let flags = cx.session.tracking().map_or_else(|| vec!["off"], |mode| flags(mode, is_broken));
+    let flags =
+        cx.session.tracking_mode().map_or_else(|| vec!["off"], |mode| flags(mode, is_broken));
     let prefixes = cx.server().notifier.tracking().prefixes(client.id());
-    reply.map(3);
-    reply.field("flags").set(flags.len());
+    reply.map_header(3);
+    reply.map_key("flags").set_header(flags.len());
     flags.iter().for_each(|flag| reply.bulk(flag.as_bytes()));
-    reply.field("redirect").integer(client.tracking_redirect_id());
-    reply.field("prefixes").bulk_array(&prefixes);
+    reply.map_key("redirect").integer(client.tracking_redirect_id());
+    reply.map_key("prefixes").bulk_array(&prefixes);
     Ok(())
 }
 

@@ -15,7 +15,7 @@ use aryavarth_resp::{Args, Reply, cmd};
 use aryavarth_topology::Database;
 use aryavarth_types::integer;
 
-use crate::proxy::replay::{self, WriteAuthority};
+use crate::proxy::replay::{self, WritePermit};
 use crate::run::ServerContext;
 use crate::server::Server;
 
@@ -42,13 +42,13 @@ pub(super) fn run(
     }
     let server = cx.server();
     let longest = server.config.hot_settings().max_value_length();
-    if strings.size > longest.min(server.data.memory_for_writes()) {
+    if strings.size > longest.min(server.data.max_queued_write_bytes()) {
         return Err(TOO_LONG);
     }
     let client = Arc::clone(cx.session.client().flags());
     let sender = cx.session.request_origin();
     let database = cx.session.database();
-    cx.offload_ok(reply, move |server| {
+    cx.offload_and_reply_ok(reply, move |server| {
         strings.write(Requester { server, client: &client, sender }, database)
     })
 }
@@ -72,7 +72,8 @@ impl Strings {
                 "ERR DEBUG POPULATE stopped, and some keys may exist: {error}"
             ))
         };
-        let mut applier = replay::applier(asker.server, database, asker).map_err(failed)?;
+        let mut applier =
+            replay::open_command_applier(asker.server, database, asker).map_err(failed)?;
         for number in 0..self.count {
             let key = [&self.prefix, format!(":{number}").as_bytes()].concat();
             let mut value = format!("value:{number}").into_bytes();
@@ -106,11 +107,11 @@ impl Requester<'_> {
         self.server.check_writable(self.sender)?;
         if self.has_ended() {
             Err(DISCONNECTED)
-        } else if self.server.clients.pause().paused_until(|| true).is_some() {
+        } else if self.server.clients.pause_state().paused_until(|| true).is_some() {
             // Waiting here would deadlock, because the command that paused writes is waiting for
             // this job.
             Err(PAUSED)
-        } else if self.server.lacks_replicas() {
+        } else if self.server.has_too_few_replicas() {
             Err(NO_REPLICAS)
         } else if self.server.loading.is_active() {
             Err(LOADING)
@@ -122,12 +123,13 @@ impl Requester<'_> {
     }
 }
 
-impl WriteAuthority for Requester<'_> {
+impl WritePermit for Requester<'_> {
     fn check(&self) -> Result<(), String> {
         self.check_may_write().map_err(|error| error.to_string())
     }
 
     fn has_ended(&self) -> bool {
-        self.client.killed.load(Ordering::Relaxed) || self.server.data.shutdown().is_requested()
+        self.client.killed.load(Ordering::Relaxed)
+            || self.server.data.shutdown_signal().is_requested()
     }
 }

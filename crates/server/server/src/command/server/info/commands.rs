@@ -19,7 +19,7 @@ pub(super) fn write_stats_section(page: &mut Page, server: &Server) {
     let rates = stats.rates();
     let counts = stats.server_totals();
     let load = |number: &AtomicU64| number.load(Ordering::Relaxed);
-    let errors: u64 = stats.errors().values().sum();
+    let errors: u64 = stats.error_counts().values().sum();
     page.heading("Stats");
     page.line("total_connections_received", server.clients.event_count(ConnectionEvent::Accepted));
     page.line("total_commands_processed", counts.commands);
@@ -40,8 +40,8 @@ pub(super) fn write_stats_section(page: &mut Page, server: &Server) {
     page.line("sync_full", load(&server.primary.syncs.full));
     page.line("sync_partial_ok", load(&server.primary.syncs.resumed));
     page.line("sync_partial_err", load(&server.primary.syncs.not_resumed));
-    page.line("expired_keys", stats.expired_since_reset(store.expired_keys));
-    page.line("evicted_keys", server.data.evicted_keys());
+    page.line("expired_keys", stats.expired_keys_since_reset(store.expired_keys));
+    page.line("evicted_keys", server.data.evicted_key_count());
     page.line("evicted_clients", server.clients.event_count(ConnectionEvent::Evicted));
     let (current, total) = server.data.time_over_limit();
     page.line("total_eviction_exceeded_time", total.as_millis());
@@ -77,11 +77,11 @@ pub(super) fn write_stats_section(page: &mut Page, server: &Server) {
     }
     page.line("aryavarth_contained_panics", aryavarth_base::containment::contained_panic_count());
     page.line("aryavarth_log_dropped_lines", aryavarth_os::logging::dropped_lines());
-    let stall = server.watchdog.stall();
+    let stall = server.watchdog.current_stall();
     page.line("aryavarth_stalled", stall.map_or("no", |stall| stall.activity.label()));
     page.line("aryavarth_stalls", server.watchdog.stall_count());
     page.line("aryavarth_unknown_commands", stats.unknown_command_count());
-    let requests = stats.data_requests();
+    let requests = stats.data_request_count();
     let ratio = hit_ratio(requests, counts.disk_waits).unwrap_or(1.0);
     page.line("aryavarth_data_requests", requests);
     page.line("aryavarth_disk_waits", counts.disk_waits);
@@ -91,7 +91,7 @@ pub(super) fn write_stats_section(page: &mut Page, server: &Server) {
 
 /// Returns the name and statistics of each command that clients have sent at least once.
 fn used_commands(stats: &Stats) -> impl Iterator<Item = (&'static str, CommandTotals)> {
-    let all = registry::all().map(|spec| (spec.full_name, stats.totals(spec.id)));
+    let all = registry::all().map(|spec| (spec.full_name, stats.command_totals(spec.id)));
     all.filter(|(_, totals)| totals.calls > 0 || totals.rejected > 0)
 }
 
@@ -114,7 +114,7 @@ pub(super) fn write_command_stats(page: &mut Page, server: &Server) {
 /// Writes the `Errorstats` section of `INFO`.
 pub(super) fn write_error_stats(page: &mut Page, server: &Server) {
     page.heading("Errorstats");
-    for (code, count) in server.stats.errors() {
+    for (code, count) in server.stats.error_counts() {
         page.line(&format!("errorstat_{code}"), format_args!("count={count}"));
     }
 }

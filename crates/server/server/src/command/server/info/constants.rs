@@ -31,7 +31,7 @@ pub(crate) const MEMORY_STATS: [(&str, u64); 3] =
 pub(crate) const MEMORY_STATS_RATIO: (&str, f64) = ("allocator-rss.ratio", 1.0);
 
 /// The per-database field of `MEMORY STATS` that has a fixed value.
-pub(crate) const MEMORY_STATS_OF_DATABASE: (&str, i64) = ("overhead.hashtable.expires", 0);
+pub(crate) const PER_DATABASE_MEMORY_STAT: (&str, i64) = ("overhead.hashtable.expires", 0);
 
 #[cfg(test)]
 mod tests {
@@ -49,7 +49,7 @@ mod tests {
             cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect();
         let mut declared: BTreeSet<&str> = INFO.iter().map(|(_, name, _)| *name).collect();
         declared.extend(MEMORY_STATS.map(|(name, _)| name));
-        declared.extend([MEMORY_STATS_RATIO.0, MEMORY_STATS_OF_DATABASE.0]);
+        declared.extend([MEMORY_STATS_RATIO.0, PER_DATABASE_MEMORY_STAT.0]);
         assert_eq!(listed, declared);
     }
 }

@@ -18,7 +18,7 @@ const SECONDS_A_DAY: u64 = 24 * 60 * 60;
 /// Writes the `Server` section of `INFO`.
 pub(super) fn write_server_section(page: &mut Page, server: &Server) {
     let config = server.config.snapshot();
-    let up = clock::monotonic().saturating_sub(server.instance.started).as_secs();
+    let up = clock::monotonic_now().saturating_sub(server.instance.started).as_secs();
     page.heading("Server");
     page.line("redis_version", REDIS_VERSION);
     page.line("aryavarth_version", VERSION);
@@ -41,14 +41,14 @@ pub(super) fn write_server_section(page: &mut Page, server: &Server) {
     if !config.availability_zone.is_empty() {
         page.line("availability_zone", config.availability_zone.replace(['\r', '\n'], " "));
     }
-    page.line("server_time_usec", clock::wall().as_micros());
+    page.line("server_time_usec", clock::wall_clock_now().as_micros());
     page.line("uptime_in_seconds", up);
     page.line("uptime_in_days", up / SECONDS_A_DAY);
     page.line("hz", TICKS);
     page.line("configured_hz", TICKS);
-    page.line("lru_clock", clock::wall().as_secs() & 0xff_ffff);
-    page.line("executable", system::executable().display());
-    page.line("config_file", server.config.file().unwrap_or("".as_ref()).display());
+    page.line("lru_clock", clock::wall_clock_now().as_secs() & 0xff_ffff);
+    page.line("executable", system::executable_path().display());
+    page.line("config_file", server.config.file_path().unwrap_or("".as_ref()).display());
     page.line("io_threads_active", u8::from(server.workers.all().len() > 1));
     if let Some(remaining) = server.primary.farewell.remaining_wait() {
         page.line("shutdown_in_milliseconds", remaining.as_millis());
@@ -72,7 +72,7 @@ fn listener(address: &str) -> String {
 /// Writes the `Clients` section of `INFO`.
 pub(super) fn write_clients_section(page: &mut Page, server: &Server) {
     let all = server.clients.all();
-    let buffers = server.clients.largest_recent_buffers();
+    let buffers = server.clients.recent_peak_buffer_sizes();
     page.heading("Clients");
     page.line("connected_clients", all.iter().filter(|client| !client.is_replica()).count());
     page.line("cluster_connections", server.cluster.as_deref().map_or(0, link_count));
@@ -127,12 +127,12 @@ pub(super) fn write_memory_section(page: &mut Page, server: &Server) {
     page.line("mem_clients_normal", parts.clients);
     page.line("mem_aof_buffer", parts.append_only_buffer);
     page.line("mem_allocator", "libc");
-    page.line("aryavarth_counting_data", u8::from(server.data.is_initial_count_running()));
+    page.line("aryavarth_counting_data", u8::from(server.data.is_initial_size_scan_running()));
     page.line("aryavarth_mapped_log_bytes", mapped);
     page.line("aryavarth_mapped_log_human", human(*mapped));
     page.line("aryavarth_index_bytes", store.index_bytes);
     page.line("aryavarth_index_human", human(store.index_bytes));
-    let (counted, limit) = server.data.index_memory();
+    let (counted, limit) = server.data.index_memory_usage_and_limit();
     page.line("aryavarth_index_limit_bytes", limit);
     page.line("aryavarth_index_limit_perc", percent(counted, limit));
     page.line("aryavarth_memory_budget_bytes", memory_budget::reported_cache_budget(&store));

@@ -25,8 +25,8 @@ pub(super) fn write_persistence_section(page: &mut Page, server: &Server) {
     let refused = page.refused.clone();
     page.heading("Persistence");
     let loading = &server.loading;
-    page.line("loading", u8::from(loading.refuses_clients() || server.is_starting()));
-    if loading.refuses_clients() {
+    page.line("loading", u8::from(loading.is_rejecting_clients() || server.is_starting()));
+    if loading.is_rejecting_clients() {
         let total = &loading.total_bytes;
         let loaded = &loading.loaded_bytes;
         let part = loading.loaded_fraction();
@@ -38,14 +38,14 @@ pub(super) fn write_persistence_section(page: &mut Page, server: &Server) {
         page.line("loading_loaded_perc", format_args!("{:.2}", part * 100.0));
         page.line("loading_eta_seconds", left as u64);
     }
-    page.line("async_loading", u8::from(loading.is_active() && !loading.refuses_clients()));
+    page.line("async_loading", u8::from(loading.is_active() && !loading.is_rejecting_clients()));
     page.line(
         "rdb_changes_since_last_save",
         crate::rdb_files::schedule::unsaved_changes(&server.data, &server.checkpoints),
     );
     page.line("rdb_bgsave_in_progress", u8::from(checkpoints.is_in_progress()));
     page.line("rdb_last_save_time", server.checkpoints.last_save.load(Ordering::Relaxed));
-    page.line("rdb_last_bgsave_status", status(checkpoints.last_succeeded()));
+    page.line("rdb_last_bgsave_status", status(checkpoints.last_save_succeeded()));
     page.line("rdb_last_bgsave_time_sec", last_seconds);
     let current_seconds = checkpoints.current_save_seconds().map_or(-1, u64::cast_signed);
     page.line("rdb_current_bgsave_time_sec", current_seconds);
@@ -67,7 +67,7 @@ pub(super) fn write_persistence_section(page: &mut Page, server: &Server) {
     page.line("aof_base_size", store.live_bytes);
     page.line("aof_buffer_length", server.primary.feed.captured_bytes());
     page.line("aof_pending_bio_fsync", u8::from(!server.log.sync_queue.is_idle()));
-    page.line("aryavarth_durability", server.durability_text());
+    page.line("aryavarth_durability", server.describe_durability());
     page.line("aryavarth_directory", server.data.directory().display());
     if let Some(why) = checkpoints.last_save_error() {
         page.line("aryavarth_save_problem", why);
@@ -75,7 +75,7 @@ pub(super) fn write_persistence_section(page: &mut Page, server: &Server) {
     let config = server.config.snapshot();
     if config.backup_to.reveal().is_some() {
         let backups = &server.backups;
-        let problem = server.backups.problem(&config);
+        let problem = server.backups.health_warning(&config);
         page.line("aryavarth_backup_status", status(problem.is_none()));
         page.line("aryavarth_backup_problem", problem.unwrap_or_default());
         page.line("aryavarth_backup_history", backups.history_id().unwrap_or_default());
@@ -103,7 +103,7 @@ pub(super) fn write_persistence_section(page: &mut Page, server: &Server) {
     let failed = log.failed_syncs.load(Ordering::Relaxed);
     page.line("aryavarth_failed_syncs", failed);
     for (name, part) in [("p50", 0.5), ("p99", 0.99)] {
-        let micros = percentile(&log.sync_micros.counts(), part);
+        let micros = percentile(&log.sync_micros.bucket_counts(), part);
         page.line(&format!("aryavarth_sync_usec_{name}"), format_args!("{micros:.0}"));
     }
     page.line("aryavarth_batches", log.batch_operations.count());
@@ -119,7 +119,7 @@ pub(super) fn write_replication_section(page: &mut Page, server: &Server) {
     let mut following = FollowerReport::collect(server.cluster.as_deref(), &server.primary.feed);
     page.heading("Replication");
     let source_here = server.replica.source_state();
-    let is_followed_elsewhere = server.replica.refuses_writes() && source_here.is_none();
+    let is_followed_elsewhere = server.replica.is_read_only() && source_here.is_none();
     match (source_here, page.followed.take()) {
         (None, None) => page.line("role", "master"),
         (Some(followed), _) => source(page, server, &followed),
@@ -204,11 +204,13 @@ fn source(page: &mut Page, server: &Server, followed: &replica::SourceState) {
     page.line(
         "slave_priority",
         // A replica that has removed its data must not be promoted.
-        match server.loading.is_dataset_withheld() {
+        match server.loading.is_serving_suspended() {
             true => 0,
-            false => {
-                replica::sentinels::priority(server.cluster.as_deref(), &server.config, followed)
-            }
+            false => replica::sentinels::replica_priority(
+                server.cluster.as_deref(),
+                &server.config,
+                followed,
+            ),
         },
     );
     page.line("slave_read_only", 1);
@@ -242,9 +244,9 @@ pub(super) fn write_cluster_section(page: &mut Page, server: &Server) {
     let Some(cluster) = &server.cluster else { return };
     let view = cluster.views.latest_view();
     let LeadershipCounts { led, followed, leaderless } = cluster.leadership_counts();
-    let terms = cluster.shards.groups().map(|(_, group)| group.leadership().borrow().term.0);
+    let terms = cluster.shards.groups().map(|(_, group)| group.watch_leadership().borrow().term.0);
     if let (Some(node), Some(topology)) = (view.myself, &view.topology) {
-        page.line("aryavarth_topology", topology.cluster());
+        page.line("aryavarth_topology", topology.cluster_id());
         page.line("aryavarth_cluster_node", node);
         page.line("aryavarth_cluster_epoch", topology.epoch());
         page.line("aryavarth_cluster_nodes", topology.nodes().len());

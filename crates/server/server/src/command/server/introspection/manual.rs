@@ -18,25 +18,25 @@ pub(super) fn write_command_docs(reply: &mut Reply<'_>, spec: &RegisteredCommand
     let has_subcommands = usize::from(spec.has_subcommands());
     let deprecated = if docs.deprecated.is_some() { 3 } else { 0 };
     reply.bulk(spec.full_name.as_bytes());
-    reply.map(texts.len() + deprecated + has_arguments + has_subcommands);
-    texts.iter().for_each(|(name, text)| reply.field(name).bulk(text.as_bytes()));
+    reply.map_header(texts.len() + deprecated + has_arguments + has_subcommands);
+    texts.iter().for_each(|(name, text)| reply.map_key(name).bulk(text.as_bytes()));
     if let Some((since, instead)) = docs.deprecated {
-        reply.field("doc_flags").set(1);
-        reply.simple("deprecated");
-        reply.field("deprecated_since").bulk(since.as_bytes());
-        reply.field("replaced_by").bulk(instead.as_bytes());
+        reply.map_key("doc_flags").set_header(1);
+        reply.simple_string("deprecated");
+        reply.map_key("deprecated_since").bulk(since.as_bytes());
+        reply.map_key("replaced_by").bulk(instead.as_bytes());
     }
     if has_arguments > 0 {
-        write_arguments(reply.field("arguments"), docs.arguments);
+        write_arguments(reply.map_key("arguments"), docs.arguments);
     }
     if has_subcommands > 0 {
-        reply.field("subcommands").map(spec.subcommands().len());
+        reply.map_key("subcommands").map_header(spec.subcommands().len());
         spec.subcommands().iter().for_each(|sub| write_command_docs(reply, sub));
     }
 }
 
 fn write_arguments(reply: &mut Reply<'_>, arguments: &[Argument]) {
-    reply.array(arguments.len());
+    reply.array_header(arguments.len());
     arguments.iter().for_each(|argument| write_argument(reply, argument));
 }
 
@@ -45,7 +45,7 @@ fn write_argument(reply: &mut Reply<'_>, argument: &Argument) {
         ArgumentKind::Key(number) | ArgumentKind::KeyPattern(number) => Some(number),
         _ => None,
     };
-    let parts = argument.kind.parts();
+    let parts = argument.kind.nested_arguments();
     let flags: Vec<&str> = argument.flags.names().collect();
     let optional = [
         key.is_some(),
@@ -54,23 +54,23 @@ fn write_argument(reply: &mut Reply<'_>, argument: &Argument) {
         !flags.is_empty(),
         !parts.is_empty(),
     ];
-    reply.map(2 + optional.iter().filter(|there| **there).count());
-    reply.field("name").bulk(argument.name.as_bytes());
-    reply.field("type").bulk(argument.kind.name().as_bytes());
+    reply.map_header(2 + optional.iter().filter(|there| **there).count());
+    reply.map_key("name").bulk(argument.name.as_bytes());
+    reply.map_key("type").bulk(argument.kind.name().as_bytes());
     if let Some(number) = key {
-        reply.field("key_spec_index").count(number);
+        reply.map_key("key_spec_index").unsigned_integer(number);
     }
     if let Some(token) = argument.token {
-        reply.field("token").bulk(token.as_bytes());
+        reply.map_key("token").bulk(token.as_bytes());
     }
     if let Some(since) = argument.since {
-        reply.field("since").bulk(since.as_bytes());
+        reply.map_key("since").bulk(since.as_bytes());
     }
     if !flags.is_empty() {
-        reply.field("flags").set(flags.len());
-        flags.iter().for_each(|flag| reply.simple(flag));
+        reply.map_key("flags").set_header(flags.len());
+        flags.iter().for_each(|flag| reply.simple_string(flag));
     }
     if !parts.is_empty() {
-        write_arguments(reply.field("arguments"), parts);
+        write_arguments(reply.map_key("arguments"), parts);
     }
 }

@@ -42,12 +42,12 @@ use aryavarth_keyspace::changes::{records, translate};
 use aryavarth_keyspace::databases::Databases;
 use aryavarth_resp::{Command, cmd};
 use aryavarth_settings::{Config, ReplicaFormat};
-use aryavarth_write_path::{BatchNote, Observer, ReplicaSignal, WriteObservers};
+use aryavarth_write_path::{BatchAnnotation, Observer, ReplicaSignal, WriteObservers};
 use parking_lot::{Condvar, Mutex};
 
-pub(crate) use self::progress::{PendingWait, ReplicaPhase, ReplicaProgress};
+pub(crate) use self::progress::{PendingWaitCommand, ReplicaPhase, ReplicaProgress};
 use self::relay::PreviousHistory;
-pub(crate) use self::relay::Resumption;
+pub(crate) use self::relay::ResumeMode;
 use self::stored::StoredFeedState;
 use self::tap::FeedCapture;
 use crate::psync::position::ReplicationPosition;
@@ -113,7 +113,7 @@ struct History {
     /// The keyspace of the database chosen by the last `SELECT` in the feed.
     selected: Option<KeyspaceNumber>,
     /// Set while committed batches are ignored because a single command represents them. See
-    /// [`ReplicationFeed::replicate_as`].
+    /// [`ReplicationFeed::run_and_replicate_commands`].
     skips_batches: bool,
     /// Whether the feed has been closed for shutdown. See [`ReplicationFeed::close`].
     is_closed: bool,
@@ -121,7 +121,7 @@ struct History {
     tap: Option<FeedCapture>,
     /// The `WAIT` commands that have arrived since the last call to
     /// [`ReplicationFeed::wait_for_activity`].
-    waits: Vec<PendingWait>,
+    waits: Vec<PendingWaitCommand>,
     /// Whether something has happened that may complete a `WAIT` command.
     has_news: bool,
     /// When a replica was last connected, on the monotonic clock.
@@ -219,7 +219,7 @@ impl ReplicationFeed {
     /// reconnect.
     #[inline]
     pub fn is_enabled(&self) -> bool {
-        self.observed.is_feed_on()
+        self.observed.is_replication_feed_enabled()
     }
 
     /// Returns whether the replication ID and offset identify the current state of the data.
@@ -233,7 +233,7 @@ impl ReplicationFeed {
 
     /// Returns how many more replicas are needed to satisfy `min-replicas-to-write`.
     #[inline]
-    pub fn missing_replicas(&self) -> usize {
+    pub fn missing_replica_count(&self) -> usize {
         self.required.load(Ordering::Relaxed).saturating_sub(self.timely.load(Ordering::Relaxed))
     }
 
@@ -277,7 +277,7 @@ impl ReplicationFeed {
 
     /// Asks all replicas to acknowledge their current offset.
     pub fn request_acks(&self) {
-        let request = cmd("REPLCONF").arg("GETACK").arg("*").packed();
+        let request = cmd("REPLCONF").arg("GETACK").arg("*").to_resp_bytes();
         self.add_signal(&mut self.history.lock(), &request);
     }
 
@@ -286,7 +286,7 @@ impl ReplicationFeed {
     pub fn set_term(&self, term: Option<Term>) {
         let mut history = self.history.lock();
         if std::mem::replace(&mut history.term, term) != term && self.is_enabled() {
-            self.observed.set_feed_enabled(false);
+            self.observed.set_replication_feed_enabled(false);
             history.restart("the leader has changed");
             self.grown.notify_all();
         }
@@ -299,12 +299,12 @@ impl ReplicationFeed {
     /// # Errors
     /// Returns the error from `work`. Because the work may have been partly done, replicas then
     /// need a snapshot.
-    pub fn replicate_as<E>(
+    pub fn run_and_replicate_commands<E>(
         &self,
         commands: &[Command],
         work: impl FnOnce() -> Result<(), E>,
     ) -> Result<(), E> {
-        let skips_batches = !self.is_stored();
+        let skips_batches = !self.is_persistent();
         self.history.lock().skips_batches = skips_batches;
         let outcome = work();
         let mut history = self.history.lock();
@@ -334,26 +334,26 @@ impl ReplicationFeed {
 }
 
 impl Observer for ReplicationFeed {
-    fn committed(&self, batch: &WriteBatch, notes: &[BatchNote]) {
+    fn committed(&self, batch: &WriteBatch, notes: &[BatchAnnotation]) {
         let mut history = self.history.lock();
         if history.skips_batches || !self.is_enabled() {
             return;
         }
         // A batch whose outcome is unknown is marked `Undescribed`. Ignore the replication data
         // that such a batch carries for the change stream.
-        let may_have_span = history.stored.is_some() && notes != [BatchNote::Undescribed];
+        let may_have_span = history.stored.is_some() && notes != [BatchAnnotation::Undescribed];
         let before = history.backlog.end_offset();
         if let Some(span) = may_have_span.then(|| ReplicationSpan::from_batch(batch)).flatten() {
             history.append_span(&span, batch);
         } else {
             match notes.last() {
-                Some(BatchNote::Signal { kind, commands }) => {
+                Some(BatchAnnotation::Signal { kind, commands }) => {
                     history.append_signal(*kind, commands)
                 }
                 _ => history.append_changes(&self.store, &self.databases, batch, notes),
             }
             if history.backlog.end_offset() != before {
-                history.leave_stream();
+                history.detach_from_change_stream();
             }
         }
         history.trim();
@@ -373,7 +373,7 @@ impl History {
         store: &KvStore,
         databases: &Databases,
         batch: &WriteBatch,
-        notes: &[BatchNote],
+        notes: &[BatchAnnotation],
     ) {
         let History { backlog, selected, changed_until, format, .. } = self;
         let before = backlog.end_offset();
@@ -387,11 +387,11 @@ impl History {
                     ReplicaFormat::Redis7_4 | ReplicaFormat::Redis8_6 => {}
                     ReplicaFormat::Redis7 => {
                         records::remove_field_deadlines(commands);
-                        redis_7::remove_producers(commands);
+                        redis_7::strip_idempotent_producers(commands);
                     }
                     ReplicaFormat::Redis6 => {
                         records::remove_field_deadlines(commands);
-                        redis_7::remove_producers(commands);
+                        redis_7::strip_idempotent_producers(commands);
                         *commands = Cow::Owned(redis_6::downgrade_commands(&commands.packed));
                     }
                 }
@@ -485,5 +485,5 @@ impl History {
 }
 
 fn packed(commands: &[Command]) -> Vec<u8> {
-    commands.iter().flat_map(Command::packed).collect()
+    commands.iter().flat_map(Command::to_resp_bytes).collect()
 }

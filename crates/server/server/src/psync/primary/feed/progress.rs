@@ -78,7 +78,7 @@ impl ReplicaProgress {
 
     /// Returns the time since the replica's last acknowledgement, if it has sent one.
     pub fn time_since_ack(&self) -> Option<Duration> {
-        self.acknowledged.map(|(_, at)| clock::monotonic().saturating_sub(at))
+        self.acknowledged.map(|(_, at)| clock::monotonic_now().saturating_sub(at))
     }
 
     fn has(&self, offset: u64) -> bool {
@@ -88,7 +88,7 @@ impl ReplicaProgress {
 }
 
 /// A client that is blocked in `WAIT`.
-pub(crate) struct PendingWait {
+pub(crate) struct PendingWaitCommand {
     pub client: Arc<Client>,
     /// The batches that must complete before all of the client's earlier writes are in the feed.
     pub written: Vec<BatchId>,
@@ -110,7 +110,7 @@ pub(crate) struct FeedCheckResult {
 }
 
 impl History {
-    pub(super) fn count_within_max_lag(&self) -> usize {
+    pub(super) fn count_replicas_within_max_lag(&self) -> usize {
         // As in Redis, the lag is counted in whole seconds.
         let most = self.settings.max_lag.as_secs();
         let is_timely =
@@ -126,7 +126,7 @@ impl ReplicationFeed {
     }
 
     /// Returns the number of replicas that have acknowledged `offset`.
-    pub fn count_acknowledged(&self, offset: u64) -> usize {
+    pub fn count_acked_replicas(&self, offset: u64) -> usize {
         let history = self.history.lock();
         history.replicas.iter().filter(|replica| replica.has(offset.max(history.joined_at))).count()
     }
@@ -139,7 +139,7 @@ impl ReplicationFeed {
         history.replicas.iter().filter(lacks).cloned().collect()
     }
 
-    pub fn add_wait(&self, wait: PendingWait) {
+    pub fn register_wait_command(&self, wait: PendingWaitCommand) {
         let mut history = self.history.lock();
         history.waits.push(wait);
         history.has_news = true;
@@ -148,7 +148,7 @@ impl ReplicationFeed {
 
     /// Blocks for up to `timeout` until a `WAIT` command may be able to complete. Returns the
     /// `WAIT` commands added since the last call.
-    pub fn wait_for_activity(&self, timeout: Duration) -> Vec<PendingWait> {
+    pub fn wait_for_activity(&self, timeout: Duration) -> Vec<PendingWaitCommand> {
         let mut history = self.history.lock();
         self.acknowledged.wait_while_for(&mut history, |history| !history.has_news, timeout);
         history.has_news = false;
@@ -178,12 +178,12 @@ impl ReplicationFeed {
                 dropped.push((Arc::clone(&replica.client), why));
             }
         }
-        self.timely.store(history.count_within_max_lag(), Ordering::Relaxed);
+        self.timely.store(history.count_replicas_within_max_lag(), Ordering::Relaxed);
         let has_replicas = !history.replicas.is_empty();
-        let alone_for = clock::monotonic().saturating_sub(history.last_followed);
+        let alone_for = clock::monotonic_now().saturating_sub(history.last_followed);
         let is_unused = !settings.backlog_time.is_zero() && alone_for > settings.backlog_time;
         if is_unused && !has_replicas && history.tap.is_none() && self.is_enabled() {
-            self.observed.set_feed_enabled(false);
+            self.observed.set_replication_feed_enabled(false);
             history.restart("the feed is off");
         }
         let excess = history.backlog.len().saturating_sub(settings.backlog_size) as usize;

@@ -12,7 +12,7 @@ use crate::psync::position::ReplicationPosition;
 
 impl ReplicationFeed {
     /// Admits a replica. Returns `false` if there are too many.
-    pub fn admit(&self, replica: ReplicaProgress) -> bool {
+    pub fn try_add_replica(&self, replica: ReplicaProgress) -> bool {
         let mut history = self.history.lock();
         let has_room = history.replicas.len() < MAX_REPLICAS;
         if has_room {
@@ -23,12 +23,12 @@ impl ReplicationFeed {
 
     /// Resumes a replica after `offset` if the backlog contains everything that follows it. Returns
     /// the feed's replication ID on success.
-    pub fn resume(&self, client: ClientId, id: &[u8], offset: u64) -> Option<String> {
+    pub fn try_partial_resync(&self, client: ClientId, id: &[u8], offset: u64) -> Option<String> {
         let mut history = self.history.lock();
         let is_readable = offset >= history.field_deadlines_until
             || history.replica(client).is_some_and(|replica| replica.format.is_some());
         let is_kept = self.has(&history) && history.backlog.contains_offset(offset);
-        if !(is_kept && is_readable && history.includes(id, offset)) {
+        if !(is_kept && is_readable && history.shares_history_with(id, offset)) {
             return None;
         }
         let replica = history.replica(client)?;
@@ -50,14 +50,14 @@ impl ReplicationFeed {
     ) -> Option<ReplicationPosition> {
         let mut history = self.history.lock();
         let position = if history.relayed.is_some() {
-            applied.filter(|it| history.relays_from(it))?
+            applied.filter(|it| history.is_relaying_from(it))?
         } else {
-            self.observed.set_feed_enabled(true);
+            self.observed.set_replication_feed_enabled(true);
             history.selected = None;
             if history.backlog.end_offset() == 0 {
                 // Advance past offset 0, which RedisShake does not acknowledge. It would otherwise
                 // never receive the stream.
-                history.backlog.append(&cmd("PING").packed());
+                history.backlog.append(&cmd("PING").to_resp_bytes());
             }
             ReplicationPosition::new(&history.id, history.backlog.end_offset())
         };
@@ -115,9 +115,9 @@ impl ReplicationFeed {
             self.grown.notify_all();
         }
         if replica.phase == ReplicaPhase::Online {
-            replica.acknowledged = Some((offset.min(replica.sent), clock::monotonic()));
+            replica.acknowledged = Some((offset.min(replica.sent), clock::monotonic_now()));
         }
-        self.timely.store(history.count_within_max_lag(), Ordering::Relaxed);
+        self.timely.store(history.count_replicas_within_max_lag(), Ordering::Relaxed);
         history.has_news = true;
         self.acknowledged.notify_all();
     }
@@ -125,8 +125,8 @@ impl ReplicationFeed {
     pub fn remove(&self, client: ClientId) {
         let mut history = self.history.lock();
         history.replicas.retain(|replica| replica.client.id() != client);
-        history.last_followed = clock::monotonic();
+        history.last_followed = clock::monotonic_now();
         history.trim();
-        self.timely.store(history.count_within_max_lag(), Ordering::Relaxed);
+        self.timely.store(history.count_replicas_within_max_lag(), Ordering::Relaxed);
     }
 }

@@ -30,5 +30,5 @@ pub(super) fn downgrade_commands(packed: &[u8]) -> EncodedCommands {
 
 /// Converts a `DUMP` payload to a form that Redis 6.2 can read.
 fn payload(dumped: &[u8]) -> Cow<'_, [u8]> {
-    rdb::stream_for_redis_6(dumped).map_or(Cow::Borrowed(dumped), Cow::Owned)
+    rdb::convert_stream_to_redis_6(dumped).map_or(Cow::Borrowed(dumped), Cow::Owned)
 }

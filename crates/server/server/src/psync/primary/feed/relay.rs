@@ -25,12 +25,12 @@ use crate::psync::position::{OffsetAccuracy, ReplicationPosition};
 /// An earlier replication history that the feed continues under a new ID.
 pub(super) struct PreviousHistory {
     pub end: ReplicationPosition,
-    resumption: Resumption,
+    resumption: ResumeMode,
 }
 
 /// How the replicas of a previous history resume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Resumption {
+pub(crate) enum ResumeMode {
     FromBacklog,
     /// Replicas resume from the change stream, which contains the previous history and continues to
     /// store it.
@@ -45,7 +45,7 @@ impl ReplicationFeed {
         if history.has_older_format() {
             return;
         }
-        self.observed.set_feed_enabled(false);
+        self.observed.set_replication_feed_enabled(false);
         if *position.id != history.id || position.offset != history.backlog.end_offset() {
             history.restart("the source has another history");
             history.id = position.id.to_string();
@@ -59,7 +59,7 @@ impl ReplicationFeed {
     pub fn adopt_source_id(&self, end: &ReplicationPosition, id: &str) {
         let mut history = self.history.lock();
         if history.relayed.is_some() {
-            history.continue_as(id.to_owned(), end, Resumption::FromBacklog);
+            history.continue_as(id.to_owned(), end, ResumeMode::FromBacklog);
             self.grown.notify_all();
         }
     }
@@ -98,14 +98,14 @@ impl ReplicationFeed {
 
     /// Switches from relaying a source to acting as a primary. The replication history continues
     /// from `end` under a new ID. The dataset must be at `end`, with no write in flight.
-    pub fn continue_as_primary(&self, end: &ReplicationPosition, resumption: Resumption) {
+    pub fn continue_as_primary(&self, end: &ReplicationPosition, resumption: ResumeMode) {
         self.begin_relay(end);
         let mut history = self.history.lock();
         if history.relayed.take().is_some() {
             let id = history.next_own_id();
             history.continue_as(id, end, resumption);
-            (history.selected, history.last_followed) = (None, clock::monotonic());
-            self.observed.set_feed_enabled(true);
+            (history.selected, history.last_followed) = (None, clock::monotonic_now());
+            self.observed.set_replication_feed_enabled(true);
             self.grown.notify_all();
         }
     }
@@ -136,9 +136,9 @@ impl ReplicationFeed {
 
 impl History {
     /// Returns whether this history is identical to the one named by `id` up to `offset`.
-    pub(super) fn includes(&self, id: &[u8], offset: u64) -> bool {
+    pub(super) fn shares_history_with(&self, id: &[u8], offset: u64) -> bool {
         let is_of_previous = |PreviousHistory { end, resumption }: &PreviousHistory| {
-            *resumption == Resumption::FromBacklog
+            *resumption == ResumeMode::FromBacklog
                 && end.id.as_bytes() == id
                 && offset <= end.offset
         };
@@ -147,13 +147,13 @@ impl History {
 
     /// Returns whether the backlog contains exactly the changes that follow a snapshot taken at
     /// `position`.
-    pub(super) fn relays_from(&self, position: &ReplicationPosition) -> bool {
+    pub(super) fn is_relaying_from(&self, position: &ReplicationPosition) -> bool {
         position.fit == OffsetAccuracy::Exact
             && *position.id == self.id
             && self.backlog.contains_offset(position.offset)
     }
 
-    fn continue_as(&mut self, id: String, end: &ReplicationPosition, resumption: Resumption) {
+    fn continue_as(&mut self, id: String, end: &ReplicationPosition, resumption: ResumeMode) {
         (self.id, self.is_id_known) = (id, false);
         self.previous = Some(PreviousHistory { end: end.clone(), resumption });
         // Disconnect the replicas so that they learn the new ID when they resume.

@@ -13,7 +13,7 @@ use aryavarth_keyspace::changes::spans::{ReplicationCursor, ReplicationSpan};
 use aryavarth_keyspace::error::{CommandResult, LEADERSHIP_LOST};
 use aryavarth_resp::Command;
 use aryavarth_settings::ReplicaFormat;
-use aryavarth_write_path::{BatchNote, QueueId, QueueState, ReplicaSignal};
+use aryavarth_write_path::{BatchAnnotation, QueueId, QueueState, ReplicaSignal};
 use parking_lot::MutexGuard;
 
 use super::{History, ReplicaPhase, ReplicationFeed, packed};
@@ -27,18 +27,18 @@ pub(super) struct StoredFeedState {
 }
 
 impl ReplicationFeed {
-    pub fn is_stored(&self) -> bool {
+    pub fn is_persistent(&self) -> bool {
         self.history.lock().stored.is_some()
     }
 
-    /// Returns whether the feed can [join](ReplicationFeed::join_change_stream) the change stream
+    /// Returns whether the feed can [join](ReplicationFeed::attach_to_change_stream) the change stream
     /// without forcing any replica to resynchronize.
-    pub fn may_join_change_stream(&self) -> bool {
+    pub fn can_attach_to_change_stream(&self) -> bool {
         self.history.lock().may_join()
     }
 
     /// Switches the feed on at the end of the change stream. The caller must have locked all keys.
-    pub fn join_change_stream(&self, cursor: ReplicationCursor) {
+    pub fn attach_to_change_stream(&self, cursor: ReplicationCursor) {
         let mut history = self.history.lock();
         if history.may_join() {
             history.id = String::from_utf8_lossy(&cursor.id).into_owned();
@@ -48,14 +48,14 @@ impl ReplicationFeed {
             (history.changed_until, history.joined_at) = (cursor.offset, cursor.offset);
             (history.field_deadlines_until, history.selected) = (0, None);
             (history.stored, history.previous) = (Some(StoredFeedState::default()), None);
-            self.observed.set_feed_enabled(true);
+            self.observed.set_replication_feed_enabled(true);
         }
     }
 
     /// Retains all new changes for a replica while it catches up from the change stream. Returns
     /// the replication ID and the offset up to which it must read, or `None` if the feed is not
     /// stored.
-    pub fn retain_for_replica(&self, client: ClientId) -> Option<(String, u64)> {
+    pub fn retain_backlog_for_replica(&self, client: ClientId) -> Option<(String, u64)> {
         let mut history = self.history.lock();
         let offset = history.stored.is_some().then(|| history.backlog.end_offset())?;
         let replica = history.replica(client)?;
@@ -67,7 +67,8 @@ impl ReplicationFeed {
     /// term.
     pub fn lock_queue<'d>(&self, data: &'d Data) -> Option<MutexGuard<'d, QueueState>> {
         let mut state = data.lock_queue(QueueId::FIRST);
-        let leads = !data.shutdown().is_closing() && data.prepare_write_if_leader(&mut state);
+        let leads =
+            !data.shutdown_signal().is_closing() && data.prepare_write_if_leader(&mut state);
         let term = data.cluster().map(|_| state.term());
         (leads && self.history.lock().term == term).then_some(state)
     }
@@ -92,7 +93,7 @@ impl ReplicationFeed {
         let batch = self
             .lock_queue(data)
             .ok_or(LEADERSHIP_LOST)?
-            .propose_change_stream_head(vec![BatchNote::Signal { kind, commands }]);
+            .propose_change_stream_head(vec![BatchAnnotation::Signal { kind, commands }]);
         Ok(data.await_commit(batch)?)
     }
 
@@ -101,10 +102,10 @@ impl ReplicationFeed {
     }
 
     /// Takes the queued messages, if any, as a note to be committed with a batch.
-    pub fn take_messages(&self) -> Option<BatchNote> {
+    pub fn take_messages(&self) -> Option<BatchAnnotation> {
         let commands = std::mem::take(self.history.lock().stored.as_mut()?).messages;
         (!commands.is_empty())
-            .then_some(BatchNote::Signal { kind: ReplicaSignal::Message, commands })
+            .then_some(BatchAnnotation::Signal { kind: ReplicaSignal::Message, commands })
     }
 }
 
@@ -142,7 +143,7 @@ impl History {
     /// Stops persisting the feed and continues in memory, after a batch was not recorded in the
     /// change stream. The replication ID can be kept, because the change stream will not use it
     /// again.
-    pub(super) fn leave_stream(&mut self) {
+    pub(super) fn detach_from_change_stream(&mut self) {
         if let Some(stored) = self.stored.take() {
             tracing::warn!(
                 "change not stored for replicas: they need a snapshot after the next restart or failover"

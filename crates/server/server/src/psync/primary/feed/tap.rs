@@ -27,14 +27,15 @@ impl ReplicationFeed {
     pub fn start_capture(&self, applied: Option<ReplicationPosition>) {
         let mut history = self.history.lock();
         if history.relayed.is_some() {
-            let start = applied.filter(|it| history.relays_from(it));
-            let select = start.as_ref().map(|it| cmd("SELECT").number_arg(it.database).packed());
+            let start = applied.filter(|it| history.is_relaying_from(it));
+            let select =
+                start.as_ref().map(|it| cmd("SELECT").number_arg(it.database).to_resp_bytes());
             let commands = select.ok_or("a command of the source is applied in part");
             history.tap =
                 Some(FeedCapture { offset: start.map_or(0, |it| it.offset), commands, taken: 0 });
             return;
         }
-        self.observed.set_feed_enabled(true);
+        self.observed.set_replication_feed_enabled(true);
         history.selected = None;
         history.tap = Some(FeedCapture {
             offset: history.backlog.end_offset(),
