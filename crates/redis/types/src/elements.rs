@@ -168,7 +168,7 @@ impl CollectionId {
     pub fn named_element_key_prefix(self, part: CollectionPart, name: &[u8]) -> [u8; KEY_OVERHEAD] {
         let mut start = [0; KEY_OVERHEAD];
         start[..PREFIX_LENGTH].copy_from_slice(&self.prefix(part));
-        start[PREFIX_LENGTH..].copy_from_slice(&xxh3_64(name).to_be_bytes());
+        start[PREFIX_LENGTH..].copy_from_slice(&name_hash(name));
         start
     }
 
@@ -251,7 +251,13 @@ pub fn suffix(key: &[u8]) -> &[u8] {
 /// Builds the key suffix of a named element: the name's hash followed by the name. `HSCAN` relies
 /// on this hash order, which spreads names evenly.
 pub fn encode_name_suffix(name: &[u8]) -> Vec<u8> {
-    [&xxh3_64(name).to_be_bytes(), name].concat()
+    [&name_hash(name), name].concat()
+}
+
+/// Returns the hash that precedes `name` in its key suffix.
+#[inline]
+pub fn name_hash(name: &[u8]) -> [u8; HASH_LENGTH] {
+    xxh3_64(name).to_be_bytes()
 }
 
 /// Extracts the name from a key suffix built by [`encode_name_suffix`].

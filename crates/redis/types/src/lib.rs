@@ -18,6 +18,7 @@
 //! | `types` | the trait shared by all collections, and the table of types |
 //! | `validity` | the rules that a value satisfies in every format |
 //! | `list`, `hash`, `set`, `sorted_set`, `stream` | each type, packed into one value |
+//! | `map` | searching and editing packed collections without decoding them |
 //! | `module` | the trait and storage format for all other types |
 //! | `elements`, `chunks` | large collections with one record per element, and long strings split into chunks |
 //! | `catalog` | the storage format of function libraries and index definitions |
@@ -51,6 +52,7 @@ pub mod json;
 pub mod lcs;
 pub mod list;
 pub mod listpack;
+pub mod map;
 pub mod module;
 mod murmur;
 pub mod packing;

@@ -10,15 +10,21 @@
 
 use std::ops::Range;
 
+use aryavarth::UnixMillis;
+
 use super::elements::{
     CollectionPart, Element, ElementSink, ElementSplitStatus, INITIAL_LIST_POSITION,
     LIST_POSITION_GAP, encode_position_suffix,
 };
 use super::integer;
+use super::map::PackedCollection;
+use super::packing::{Varint, resize_range};
 use super::rdb::Object;
 use super::types::{Collection, RedisConvertible, ValueType};
 use super::validity::{self, ValueValidationError};
 
+/// Size in bytes of the item count that starts an encoded list.
+const COUNT_LENGTH: usize = size_of::<u32>();
 /// Maximum size in bytes of a LEB128-encoded item length, which is enough for 32 bits.
 const MAX_WIDTH: usize = 5;
 /// Maximum size, in bytes, of a list that Redis stores as a `listpack`: the default of
@@ -29,6 +35,17 @@ pub const MAX_LISTPACK: usize = 8192;
 pub enum ListEnd {
     Left,
     Right,
+}
+
+impl ListEnd {
+    /// Returns the ranks of up to `count` elements at this end of a sequence of `length` elements.
+    #[inline]
+    pub fn outermost_ranks(self, count: usize, length: usize) -> Range<usize> {
+        match self {
+            ListEnd::Left => 0..count.min(length),
+            ListEnd::Right => length.saturating_sub(count)..length,
+        }
+    }
 }
 
 /// A double-ended iterator over consecutive items of a packed list.
@@ -79,6 +96,7 @@ impl<'a> Items<'a> {
 impl<'a> Iterator for Items<'a> {
     type Item = &'a [u8];
 
+    #[inline]
     fn next(&mut self) -> Option<&'a [u8]> {
         let (length, width) = unpack_length(self.packed.iter())?;
         let item = self.packed.get(width..width + length)?;
@@ -95,6 +113,7 @@ impl<'a> Iterator for Items<'a> {
 impl ExactSizeIterator for Items<'_> {}
 
 impl DoubleEndedIterator for Items<'_> {
+    #[inline]
     fn next_back(&mut self) -> Option<Self::Item> {
         let (length, width) = unpack_length(self.packed.iter().rev())?;
         let start = self.packed.len().checked_sub(2 * width + length)?;
@@ -125,22 +144,77 @@ fn unpack_length<'a>(bytes: impl Iterator<Item = &'a u8>) -> Option<(usize, usiz
     None
 }
 
-fn pack(item: &[u8], into: &mut Vec<u8>) {
-    let mut bytes = [0; MAX_WIDTH];
-    let mut width = 0;
-    let mut rest = item.len();
-    loop {
-        bytes[width] = (rest & 0x7f) as u8;
-        rest >>= 7;
-        width += 1;
-        if rest == 0 {
-            break;
+/// Returns the number of bytes that `item` occupies in a packed list.
+fn packed_size(item: &[u8]) -> usize {
+    item.len() + 2 * Varint::new(item.len() as u64).as_bytes().len()
+}
+
+/// Replaces the bytes at `offsets` with the encoding of `items`, and returns the number of items.
+fn write_items<'i>(
+    bytes: &mut Vec<u8>,
+    offsets: Range<usize>,
+    items: impl Iterator<Item = &'i [u8]> + Clone,
+) -> usize {
+    let mut gap = resize_range(bytes, offsets, items.clone().map(packed_size).sum());
+    let mut count = 0;
+    for item in items {
+        let length = Varint::new(item.len() as u64);
+        let width = length.as_bytes().len();
+        let (entry, rest) = gap.split_at_mut(item.len() + 2 * width);
+        entry[width..width + item.len()].copy_from_slice(item);
+        for (index, byte) in length.as_bytes().iter().enumerate() {
+            entry[index] = *byte;
+            entry[entry.len() - 1 - index] = *byte;
         }
-        bytes[width - 1] |= 0x80;
+        gap = rest;
+        count += 1;
     }
-    into.extend_from_slice(&bytes[..width]);
-    into.extend_from_slice(item);
-    into.extend(bytes[..width].iter().rev());
+    count
+}
+
+/// Replaces the items at `ranks` of an encoded list with `items`. The ranks must be in bounds.
+pub fn splice_packed<'i>(
+    bytes: &mut Vec<u8>,
+    ranks: Range<usize>,
+    items: impl Iterator<Item = &'i [u8]> + Clone,
+) {
+    let old = Items::from_packed(bytes);
+    let offsets = old.offsets(&ranks);
+    let kept = old.len() - ranks.len();
+    let added = write_items(bytes, COUNT_LENGTH + offsets.start..COUNT_LENGTH + offsets.end, items);
+    bytes[..COUNT_LENGTH].copy_from_slice(&((kept + added) as u32).to_le_bytes());
+}
+
+/// Removes the items at `ranks` from an encoded list in one pass. The ranks must be ascending and
+/// in bounds.
+pub fn remove_packed(bytes: &mut Vec<u8>, ranks: impl ExactSizeIterator<Item = usize>) {
+    let count = Items::from_packed(bytes).len();
+    bytes[..COUNT_LENGTH].copy_from_slice(&((count - ranks.len()) as u32).to_le_bytes());
+    let mut read = COUNT_LENGTH;
+    let mut written = COUNT_LENGTH;
+    let mut next_rank = 0;
+    for rank in ranks {
+        let rest = Items { count: count - next_rank, packed: &bytes[read..] };
+        let removed = rest.offsets(&(rank - next_rank..rank - next_rank + 1));
+        if read != written {
+            bytes.copy_within(read..read + removed.start, written);
+        }
+        written += removed.start;
+        read += removed.end;
+        next_rank = rank + 1;
+    }
+    bytes.drain(written..read);
+}
+
+impl PackedCollection for List {
+    type Table = List;
+
+    const EMPTY: &'static [u8] = &[0; COUNT_LENGTH];
+
+    #[inline]
+    fn packed_len(packed: &[u8], _: UnixMillis) -> Option<usize> {
+        split(packed).map(|(count, _)| count)
+    }
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -160,79 +234,20 @@ impl List {
 
     /// Returns the encoded length of the list in bytes.
     pub fn stored_len(&self) -> usize {
-        size_of::<u32>() + self.packed.len()
+        COUNT_LENGTH + self.packed.len()
     }
 
     /// Pushes the items onto `end` one by one, so that the last item ends up outermost.
-    pub fn push<'i>(&mut self, end: ListEnd, items: impl DoubleEndedIterator<Item = &'i [u8]>) {
-        let mut count = 0;
-        let mut add = |item: &[u8], into: &mut Vec<u8>| {
-            pack(item, into);
-            count += 1;
+    pub fn push<'i>(
+        &mut self,
+        end: ListEnd,
+        items: impl DoubleEndedIterator<Item = &'i [u8]> + Clone,
+    ) {
+        let length = self.packed.len();
+        self.count += match end {
+            ListEnd::Left => write_items(&mut self.packed, 0..0, items.rev()),
+            ListEnd::Right => write_items(&mut self.packed, length..length, items),
         };
-        match end {
-            ListEnd::Right => items.for_each(|item| add(item, &mut self.packed)),
-            ListEnd::Left => {
-                let mut packed = Vec::new();
-                items.rev().for_each(|item| add(item, &mut packed));
-                packed.extend_from_slice(&self.packed);
-                self.packed = packed;
-            }
-        }
-        self.count += count;
-    }
-
-    /// Replaces the items in `range`, which must be in bounds, with `items`.
-    pub fn splice<'i>(&mut self, range: Range<usize>, items: impl IntoIterator<Item = &'i [u8]>) {
-        let offsets = self.items().offsets(&range);
-        let mut packed = Vec::new();
-        let mut count = 0;
-        for item in items {
-            pack(item, &mut packed);
-            count += 1;
-        }
-        self.packed.splice(offsets, packed);
-        self.count = self.count - range.len() + count;
-    }
-
-    /// Removes up to `count` items from the given end.
-    pub fn trim(&mut self, end: ListEnd, count: usize) {
-        let count = count.min(self.count);
-        let range = match end {
-            ListEnd::Left => 0..count,
-            ListEnd::Right => self.count - count..self.count,
-        };
-        self.splice(range, []);
-    }
-
-    /// Removes up to `most` occurrences of `item`, starting from `end`. Returns the number removed.
-    pub fn remove_occurrences(&mut self, item: &[u8], end: ListEnd, most: usize) -> usize {
-        let equal = self.items().filter(|other| *other == item).count();
-        let removed = equal.min(most);
-        let removals = match end {
-            ListEnd::Left => 0..removed,
-            ListEnd::Right => equal - removed..equal,
-        };
-        if removed == 0 {
-            return 0;
-        }
-        let mut kept = Vec::with_capacity(self.packed.len());
-        let mut rest = self.items();
-        let mut seen = 0;
-        loop {
-            let before = rest.packed;
-            let Some(other) = rest.next() else { break };
-            if other == item {
-                seen += 1;
-                if removals.contains(&(seen - 1)) {
-                    continue;
-                }
-            }
-            kept.extend_from_slice(&before[..before.len() - rest.packed.len()]);
-        }
-        self.packed = kept;
-        self.count -= removed;
-        removed
     }
 }
 

@@ -5,6 +5,8 @@
 //!  string   its bytes; its length stands before it, or at the beginning of the element
 //! ```
 
+use std::ops::Range;
+
 /// Maximum length of a 64-bit varint, in bytes.
 const LONGEST_NUMBER: usize = 10;
 
@@ -47,6 +49,78 @@ pub fn read_bytes<'a>(from: &mut &'a [u8], length: usize) -> Option<&'a [u8]> {
     let (bytes, rest) = from.split_at_checked(length)?;
     *from = rest;
     Some(bytes)
+}
+
+/// An encoded varint on the stack, for insertion into the middle of a packed collection.
+#[derive(Clone, Copy)]
+pub(crate) struct Varint {
+    bytes: [u8; LONGEST_NUMBER],
+    length: usize,
+}
+
+impl Varint {
+    /// A placeholder that has no bytes.
+    pub const ABSENT: Varint = Varint { bytes: [0; LONGEST_NUMBER], length: 0 };
+
+    #[inline]
+    pub fn new(mut number: u64) -> Varint {
+        let mut bytes = [0; LONGEST_NUMBER];
+        let mut last = 0;
+        while number >= 0x80 {
+            bytes[last] = number as u8 | 0x80;
+            number >>= 7;
+            last += 1;
+        }
+        bytes[last] = number as u8;
+        Varint { bytes, length: last + 1 }
+    }
+
+    #[inline]
+    pub fn as_bytes(&self) -> &[u8] {
+        &self.bytes[..self.length]
+    }
+}
+
+/// Grows or shrinks `range` to `length` bytes by moving what follows it, and returns the resized
+/// range for the caller to fill.
+pub(crate) fn resize_range(bytes: &mut Vec<u8>, range: Range<usize>, length: usize) -> &mut [u8] {
+    if length != range.len() {
+        let old_total = bytes.len();
+        let new_total = old_total - range.len() + length;
+        bytes.resize(old_total.max(new_total), 0);
+        bytes.copy_within(range.end..old_total, range.start + length);
+        bytes.truncate(new_total);
+    }
+    &mut bytes[range.start..range.start + length]
+}
+
+/// Replaces `range` with the concatenation of `parts`.
+#[inline]
+pub(crate) fn splice<const N: usize>(bytes: &mut Vec<u8>, range: Range<usize>, parts: [&[u8]; N]) {
+    let mut gap = resize_range(bytes, range, parts.iter().map(|part| part.len()).sum());
+    for part in parts {
+        let (filled, rest) = gap.split_at_mut(part.len());
+        filled.copy_from_slice(part);
+        gap = rest;
+    }
+}
+
+/// Replaces the element count that follows the format byte of a packed collection.
+#[inline]
+pub(crate) fn replace_count(packed: &mut Vec<u8>, count: usize) {
+    let width = 1 + packed[1..].iter().take_while(|byte| **byte >= 0x80).count();
+    if width == 1 && count < 0x80 {
+        packed[1] = count as u8;
+    } else {
+        splice(packed, 1..1 + width, [Varint::new(count as u64).as_bytes()]);
+    }
+}
+
+/// Compares two element names. Names in one collection often share their length and a prefix, so
+/// checking the last byte first avoids most calls to `memcmp` in a linear search.
+#[inline]
+pub fn is_same_name(one: &[u8], other: &[u8]) -> bool {
+    one.len() == other.len() && one.last() == other.last() && one == other
 }
 
 /// Zigzag-encodes a signed integer, so that values near zero become small unsigned numbers.

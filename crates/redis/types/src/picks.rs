@@ -25,12 +25,12 @@ pub fn sample_distinct(count: usize, length: usize, random: &mut Rng) -> Vec<usi
 
 /// Yields the items at the given positions, which must be in ascending order.
 pub fn select_at_positions<I: Iterator>(
-    positions: &[usize],
+    positions: impl IntoIterator<Item = usize>,
     items: I,
 ) -> impl Iterator<Item = I::Item> {
     let mut items = items;
     let mut next = 0;
-    positions.iter().map_while(move |position| {
+    positions.into_iter().map_while(move |position| {
         let item = items.nth(position - next);
         next = position + 1;
         item
@@ -66,8 +66,8 @@ mod tests {
 
     #[test]
     fn items_at_positions() {
-        assert_eq!(select_at_positions(&[0, 2, 3], "abcde".chars()).collect::<String>(), "acd");
-        assert_eq!(select_at_positions(&[4], "abcde".chars()).collect::<String>(), "e");
-        assert_eq!(select_at_positions(&[], "abcde".chars()).count(), 0);
+        assert_eq!(select_at_positions([0, 2, 3], "abcde".chars()).collect::<String>(), "acd");
+        assert_eq!(select_at_positions([4], "abcde".chars()).collect::<String>(), "e");
+        assert_eq!(select_at_positions([], "abcde".chars()).count(), 0);
     }
 }

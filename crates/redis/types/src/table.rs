@@ -15,8 +15,12 @@
 
 use std::hash::{BuildHasher, RandomState};
 
+use crate::packing::is_same_name;
+
 /// Tables with up to this many rows are always searched linearly, without an index.
 const MAX_UNINDEXED_ROWS: usize = 32;
+/// Spare capacity of a new buffer in bytes, which suffices for two typical values.
+const SPARE_BUFFER_BYTES: usize = 256;
 
 /// The location of a string within a table's buffer.
 #[derive(Clone, Copy, Debug, Default)]
@@ -83,6 +87,19 @@ impl<T: Copy> InsertionOrderedMap<T> {
         TextSpan::ending_at(self.bytes.len(), text.len())
     }
 
+    /// Appends the concatenation of two strings to the table's buffer and returns its span.
+    #[inline]
+    pub fn add_joined_text(&mut self, first: &[u8], second: &[u8]) -> TextSpan {
+        let length = first.len() + second.len();
+        if self.bytes.capacity() == 0 {
+            self.bytes = Vec::with_capacity(length + SPARE_BUFFER_BYTES);
+        } else if self.bytes.capacity() - self.bytes.len() < length {
+            // Doubling after a very long value would count twice its size against the memory limit.
+            self.bytes.reserve_exact(length + SPARE_BUFFER_BYTES + self.bytes.len() / 4);
+        }
+        TextSpan { start: self.add_text(first).start, end: self.add_text(second).end }
+    }
+
     #[inline]
     pub fn text(&self, span: TextSpan) -> &[u8] {
         &self.bytes[span.start..span.end]
@@ -116,7 +133,7 @@ impl<T: Copy> InsertionOrderedMap<T> {
 
     fn is_named(&self, row: usize, name: &[u8]) -> bool {
         let row = &self.rows[row];
-        !row.is_removed && self.text(row.name) == name
+        !row.is_removed && is_same_name(self.text(row.name), name)
     }
 
     /// Returns the name in a row found by [`find`](InsertionOrderedMap::find).

@@ -70,35 +70,6 @@ pub trait Collection: Default {
     }
 }
 
-/// A collection whose elements are addressed by name: a hash, set or sorted set.
-pub trait NamedCollection: Collection {
-    /// The data associated with a name: a hash field's value, a sorted set member's
-    /// [encoded](super::elements::pack_score) score, or nothing for a set member.
-    type Content: AsRef<[u8]>;
-
-    /// The part that holds a secondary index of the elements, keyed by content and then by name.
-    const BY_CONTENT: Option<CollectionPart> = None;
-
-    /// Decodes an element's content from its value in the main part. Returns `None` if it is
-    /// malformed.
-    fn content(value: &[u8]) -> Option<Self::Content>;
-
-    /// Looks up `name` in a packed collection and calls `take` with its content, or with `None` if
-    /// it is absent.
-    fn find_packed<R>(
-        packed: &[u8],
-        name: &[u8],
-        now: UnixMillis,
-        take: impl FnOnce(Option<&[u8]>) -> R,
-    ) -> R;
-
-    /// Removes the named elements and returns how many existed.
-    fn remove_named(&mut self, names: &[&[u8]]) -> usize;
-
-    /// Replaces the named elements with the elements of `new`.
-    fn replace(&mut self, names: &[&[u8]], new: &Self);
-}
-
 /// A collection together with its key's expiration time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct StoredCollection<C> {

@@ -3,7 +3,6 @@
 use aryavarth_acl::spec::arg;
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_keyspace::handles::ElementSelector;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_types::geo::{DistanceUnit, Point};
 use aryavarth_types::sorted_set::{PresenceCondition, ZaddCondition};
@@ -98,7 +97,7 @@ fn points(
     key: &[u8],
     members: &[&[u8]],
 ) -> Result<Vec<Option<Point>>, CommandError> {
-    let scores = cx.sorted_set(key).load_members(ElementSelector::Named(members))?.scores(members);
+    let scores = cx.sorted_set(key).scores(members)?;
     Ok(scores.into_iter().map(|score| score.map(Point::from_score)).collect())
 }
 

@@ -2,10 +2,9 @@
 
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, parse_integer};
-use aryavarth_keyspace::handles::sorted_set::GeoSet;
+use aryavarth_keyspace::handles::sorted_set::{GeoMatch, GeoSet};
 use aryavarth_resp::{Args, Arguments, Reply};
 use aryavarth_types::geo::area::{Area, Shape};
-use aryavarth_types::geo::search::{GeoMatch, search};
 use aryavarth_types::geo::{DistanceUnit, Point};
 use aryavarth_types::score;
 use aryavarth_types::sorted_set::SortedSet;
@@ -266,15 +265,13 @@ impl<'a> GeoQuery<'a> {
     pub(super) fn run(
         &self,
         cx: &mut Context<'_, '_>,
-        index: Option<&GeoSet>,
+        index: Option<&GeoSet<'_>>,
         reply: &mut Reply<'_>,
     ) -> CommandResult {
-        let set;
         let found = match (index, self.center, self.shape) {
             (Some(index), Some((_, center)), Some(shape)) => {
                 let area = Area { center, shape };
-                set = index.members_in_area(cx, &area, self.enough())?;
-                self.find(&set, &area)
+                self.sort_and_limit(index.members_in_area(cx, &area, self.enough())?)
             }
             _ => Vec::new(),
         };
@@ -283,8 +280,10 @@ impl<'a> GeoQuery<'a> {
             return Ok(());
         };
         let stored = found.iter().map(|found| match self.stored {
-            GeoStoreMode::Points => (found.member, found.score),
-            GeoStoreMode::Distances => (found.member, self.unit.from_meters(found.distance)),
+            GeoStoreMode::Points => (found.member.as_slice(), found.score),
+            GeoStoreMode::Distances => {
+                (found.member.as_slice(), self.unit.from_meters(found.distance))
+            }
         });
         let stored: SortedSet = stored.collect();
         let event = if self.taker.is_search() { "geosearchstore" } else { "georadiusstore" };
@@ -296,9 +295,8 @@ impl<'a> GeoQuery<'a> {
         self.count.filter(|_| self.is_any).unwrap_or(usize::MAX)
     }
 
-    fn find<'s>(&self, set: &'s SortedSet, area: &Area) -> Vec<GeoMatch<'s>> {
+    fn sort_and_limit(&self, mut found: Vec<GeoMatch>) -> Vec<GeoMatch> {
         let count = self.count.unwrap_or(usize::MAX);
-        let mut found = search(set, area, self.enough());
         // `COUNT` without `ANY` or an explicit order selects the nearest members.
         let is_nearest = self.count.is_some() && !self.is_any;
         match self.order.or(is_nearest.then_some(Order::Ascending)) {
@@ -314,7 +312,7 @@ impl<'a> GeoQuery<'a> {
         found
     }
 
-    fn show(&self, found: &[GeoMatch<'_>], reply: &mut Reply<'_>) {
+    fn show(&self, found: &[GeoMatch], reply: &mut Reply<'_>) {
         let details = [self.has_distances, self.has_hashes, self.has_points];
         let details = details.into_iter().filter(|is_shown| *is_shown).count();
         reply.array_header(found.len());
@@ -322,7 +320,7 @@ impl<'a> GeoQuery<'a> {
             if details > 0 {
                 reply.array_header(1 + details);
             }
-            reply.bulk(found.member);
+            reply.bulk(found.member.as_slice());
             if self.has_distances {
                 show_distance(self.unit.from_meters(found.distance), reply);
             }

@@ -59,11 +59,11 @@ const BY: Argument = arg::one_of(
 );
 
 /// Opens the geospatial index at `key`, and loads the member that `FROMMEMBER` names.
-fn open(
+fn open<'k>(
     cx: &mut Context<'_, '_>,
-    key: &[u8],
+    key: &'k [u8],
     options: Args<'_>,
-) -> Result<Option<GeoSet>, CommandError> {
+) -> Result<Option<GeoSet<'k>>, CommandError> {
     let places = (1..options.len()).filter(|at| options.matches_keyword(at - 1, "FROMMEMBER"));
     let centers: Vec<&[u8]> = places.filter_map(|at| options.get(at)).collect();
     GeoSet::open(cx, key, &centers)

@@ -5,9 +5,8 @@
 use aryavarth::UnixMillis;
 use aryavarth_acl::spec::{CommandProperties, arg};
 use aryavarth_keyspace::Context;
-use aryavarth_keyspace::error::CommandResult;
-use aryavarth_keyspace::handles::ElementSelector;
-use aryavarth_keyspace::handles::hash::NamedFields;
+use aryavarth_keyspace::error::{CommandError, CommandResult};
+use aryavarth_keyspace::handles::hash::HashEditor;
 use aryavarth_resp::{Args, OwnedRequest, Reply};
 use aryavarth_types::time_to_live::{self, CurrentTime, ExpireCondition, ExpiryBase, ExpiryUnit};
 
@@ -153,7 +152,7 @@ fn expire(
     let now = cx.now();
     let outcomes = cx.hash(&args[1]).modify_fields(names.iter(), |fields| {
         let expire = |name| set_deadline(fields, name, deadline, condition, now);
-        let outcomes: Vec<Outcome> = names.iter().map(expire).collect();
+        let outcomes: Vec<Outcome> = names.iter().map(expire).collect::<Result<_, _>>()?;
         let event = outcomes.iter().find_map(|outcome| match outcome {
             Outcome::Changed => Some("hexpire"),
             Outcome::Removed => Some("hdel"),
@@ -167,23 +166,23 @@ fn expire(
 }
 
 fn set_deadline(
-    fields: &mut NamedFields,
+    fields: &mut HashEditor<'_, '_, '_, '_>,
     name: &[u8],
     deadline: UnixMillis,
     condition: ExpireCondition,
     now: UnixMillis,
-) -> Outcome {
-    let Some((_, current)) = fields.get(name) else { return Outcome::NoField };
-    let current = current.map(|at| at.0.cast_signed());
+) -> Result<Outcome, CommandError> {
+    let Some(field) = fields.get(name)? else { return Ok(Outcome::NoField) };
+    let current = field.deadline.map(|at| at.0.cast_signed());
     if !condition.allows_update(deadline.0.cast_signed(), current) {
-        return Outcome::ConditionFailed;
+        return Ok(Outcome::ConditionFailed);
     }
     if deadline <= now {
-        fields.remove([name].into_iter());
-        return Outcome::Removed;
+        fields.remove(name)?;
+        return Ok(Outcome::Removed);
     }
-    fields.set_deadline(name, Some(deadline));
-    Outcome::Changed
+    fields.set_deadline(name, Some(deadline))?;
+    Ok(Outcome::Changed)
 }
 
 /// `HPERSIST key FIELDS numfields field [field …]`
@@ -193,11 +192,11 @@ fn hpersist(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> 
         let mut event = None;
         reply.array_header(names.len());
         for name in names.iter() {
-            reply.integer(match fields.get(name) {
+            reply.integer(match fields.get(name)?.map(|field| field.deadline) {
                 None => NO_FIELD,
-                Some((_, None)) => NO_DEADLINE,
-                Some((_, Some(_))) => {
-                    fields.set_deadline(name, None);
+                Some(None) => NO_DEADLINE,
+                Some(Some(_)) => {
+                    fields.set_deadline(name, None)?;
                     event = Some("hpersist");
                     1
                 }
@@ -247,19 +246,12 @@ fn show_deadlines(
     show: fn(i64, CurrentTime) -> i64,
 ) -> CommandResult {
     let now = cx.ttl_base_time();
-    // Defer any parse error, because `WRONGTYPE` takes precedence.
-    let names = parse_field_names(args, 2, NOT_POSITIVE);
-    let needed: Vec<&[u8]> = args.iter().skip(2).collect();
-    cx.hash(&args[1]).with_fields(ElementSelector::Named(&needed), reply, |fields, reply| {
-        let Ok(names) = &names else { return };
-        reply.array_header(names.len());
-        fields.lookup_each(names.iter(), |field| {
-            reply.integer(match field.map(|field| field.deadline) {
-                None => NO_FIELD,
-                Some(None) => NO_DEADLINE,
-                Some(Some(at)) => show(at.0.cast_signed(), now),
-            });
+    let names = with_type_error_first(cx, &args[1], parse_field_names(args, 2, NOT_POSITIVE))?;
+    cx.hash(&args[1]).reply_with_fields(names, reply, |field, reply| {
+        reply.integer(match field.map(|field| field.deadline) {
+            None => NO_FIELD,
+            Some(None) => NO_DEADLINE,
+            Some(Some(at)) => show(at.0.cast_signed(), now),
         });
-    })?;
-    names.map(|_| ())
+    })
 }

@@ -5,7 +5,7 @@ use aryavarth::UnixMillis;
 use aryavarth_acl::spec::{CommandProperties, arg};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult, truncate_for_error};
-use aryavarth_keyspace::handles::hash::NamedFields;
+use aryavarth_keyspace::handles::hash::HashEditor;
 use aryavarth_resp::{Args, OwnedRequest, Reply};
 use aryavarth_types::integer;
 use aryavarth_types::time_to_live::parse_unit;
@@ -84,10 +84,10 @@ fn hgetex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
         let mut event = None;
         reply.array_header(names.len());
         for name in names.iter() {
-            let (value, deadline) = fields.get(name).unzip();
+            let (value, deadline) = fields.get(name)?.map(|it| (it.bytes, it.deadline)).unzip();
             reply.bulk_or_null(value);
             if let Some(deadline) = deadline {
-                event = event.or(change(fields, name, (deadline, lifetime), now));
+                event = event.or(change(fields, name, (deadline, lifetime), now)?);
             }
         }
         Ok(((), event))
@@ -112,26 +112,26 @@ fn parse_hgetex<'a>(
 
 /// Applies a new expiration to a field, and returns the keyspace event if anything changed.
 fn change(
-    fields: &mut NamedFields,
+    fields: &mut HashEditor<'_, '_, '_, '_>,
     name: &[u8],
     (deadline, lifetime): (Option<UnixMillis>, Lifetime),
     now: UnixMillis,
-) -> Option<&'static str> {
-    match lifetime {
+) -> Result<Option<&'static str>, CommandError> {
+    Ok(match lifetime {
         Lifetime::Kept => None,
         Lifetime::Endless => {
-            fields.set_deadline(name, None);
+            fields.set_deadline(name, None)?;
             deadline.map(|_| "hpersist")
         }
         Lifetime::Until(at) if at <= now => {
-            fields.remove([name].into_iter());
+            fields.remove(name)?;
             Some("hdel")
         }
         Lifetime::Until(at) => {
-            fields.set_deadline(name, Some(at));
+            fields.set_deadline(name, Some(at))?;
             Some("hexpire")
         }
-    }
+    })
 }
 
 /// `HGETDEL key FIELDS numfields field [field …]`
@@ -141,8 +141,8 @@ fn hgetdel(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
         let mut removed = 0;
         reply.array_header(names.len());
         for name in names.iter() {
-            reply.bulk_or_null(fields.get(name).map(|(value, _)| value));
-            removed += fields.remove([name].into_iter());
+            reply.bulk_or_null(fields.get(name)?.map(|field| field.bytes));
+            removed += usize::from(fields.remove(name)?);
         }
         Ok(((), (removed > 0).then_some("hdel")))
     })
@@ -245,22 +245,25 @@ fn hsetex(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
     }
     let mut hash = cx.hash(&args[1]);
     let names = fields.iter().step_by(2);
-    let is_met = |stored: &mut NamedFields| {
-        condition.is_none_or(|condition| {
-            let is_present = condition == Condition::AllPresent;
-            fields.pairs().all(|(name, _)| stored.get(name).is_some() == is_present)
-        })
+    let is_met = |stored: &mut HashEditor<'_, '_, '_, '_>| {
+        let Some(condition) = condition else { return Ok(true) };
+        for (name, _) in fields.pairs() {
+            if stored.get(name)?.is_some() != (condition == Condition::AllPresent) {
+                return Ok(false);
+            }
+        }
+        Ok(true)
     };
     let is_set = match lifetime {
         Lifetime::Until(deadline) => hash.set_with_deadline(fields, deadline, is_met)?,
         _ => hash.modify_fields(names, |stored| {
-            if !is_met(stored) {
+            if !is_met(stored)? {
                 return Ok((false, None));
             }
             for (name, value) in fields.pairs() {
-                let kept = stored.get(name).filter(|_| lifetime == Lifetime::Kept);
-                let deadline = kept.and_then(|(_, deadline)| deadline);
-                stored.set(name, value, deadline);
+                let kept = stored.get(name)?.filter(|_| lifetime == Lifetime::Kept);
+                let deadline = kept.and_then(|field| field.deadline);
+                stored.put(name, value, deadline)?;
             }
             Ok((true, Some("hset")))
         })?,

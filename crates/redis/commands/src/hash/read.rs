@@ -2,12 +2,9 @@
 use aryavarth_acl::spec::arg;
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_keyspace::handles::ElementSelector;
+use aryavarth_keyspace::handles::Sample;
 use aryavarth_keyspace::handles::draws::OUT_OF_RANGE;
-use aryavarth_keyspace::random::generator;
 use aryavarth_resp::{Args, Protocol, Reply};
-use aryavarth_types::hash::{Field, Fields};
-use aryavarth_types::picks;
 
 use crate::definition::{Command, Handler};
 use crate::element_scan::{ElementScan, ScanCollectionType, reply_with_page};
@@ -123,12 +120,8 @@ fn hget(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
 
 /// `HMGET key field [field …]`
 fn hmget(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let names = args.starting_at(2);
-    let needed: Vec<&[u8]> = names.iter().collect();
-    cx.hash(&args[1]).with_fields(ElementSelector::Named(&needed), reply, |fields, reply| {
-        reply.array_header(names.len());
-        fields
-            .lookup_each(names.iter(), |field| reply.bulk_or_null(field.map(|field| field.value)));
+    cx.hash(&args[1]).reply_with_fields(args.starting_at(2), reply, |field, reply| {
+        reply.bulk_or_null(field.map(|field| field.bytes));
     })
 }
 
@@ -190,31 +183,22 @@ impl FieldFormat {
         reply.array_header(if is_flat { 2 * count } else { count });
     }
 
-    fn show(self, field: Field<'_>, reply: &mut Reply<'_>) {
+    fn show(self, fields: &Sample, index: usize, reply: &mut Reply<'_>) {
         if self == FieldFormat::Pair && reply.protocol() == Protocol::Three {
             reply.array_header(2);
         }
-        reply.bulk(field.name);
+        reply.bulk(fields.name(index));
         if self == FieldFormat::Pair {
-            reply.bulk(field.value);
+            reply.bulk(fields.value(index));
         }
     }
 }
 
 /// `HRANDFIELD key [count [WITHVALUES]]`
 fn hrandfield(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let pick = |fields: &Fields<'_>, count| {
-        picks::sample_distinct(count, fields.unexpired_count(), &mut generator())
-    };
     let Some(count) = args.get(2) else {
-        return cx.hash(&args[1]).with_fields(
-            ElementSelector::Random(1),
-            reply,
-            |mut fields, reply| {
-                let field = pick(&fields, 1).first().and_then(|position| fields.nth(*position));
-                reply.bulk_or_null(field.map(|field| field.name));
-            },
-        );
+        reply.bulk_or_null(cx.hash(&args[1]).sample(1)?.names().next());
+        return Ok(());
     };
     let wanted = SampleCount::parse(count)?;
     let shown = match args.len() {
@@ -227,20 +211,15 @@ fn hrandfield(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -
     }
     match wanted {
         SampleCount::Distinct(count) => {
-            cx.hash(&args[1]).with_fields(ElementSelector::Random(count), reply, |fields, reply| {
-                let picked = pick(&fields, count);
-                shown.header(picked.len(), reply);
-                picks::select_at_positions(&picked, fields)
-                    .for_each(|field| shown.show(field, reply));
-            })
+            let fields = cx.hash(&args[1]).sample(count)?;
+            shown.header(fields.len(), reply);
+            (0..fields.len()).for_each(|index| shown.show(&fields, index, reply));
+            Ok(())
         }
         SampleCount::Repeated(count) => {
-            let (hash, draws) = cx.hash(&args[1]).sample_with_replacement(count)?;
-            let fields: Vec<Field<'_>> = hash.fields().collect();
+            let draws = cx.hash(&args[1]).sample_with_replacement(count)?;
             shown.header(draws.count, reply);
-            draws.write_reply(cx, fields.len(), reply, |position, reply| {
-                shown.show(fields[position], reply);
-            })
+            draws.write_reply(cx, reply, |fields, index, reply| shown.show(fields, index, reply))
         }
     }
 }

@@ -100,10 +100,10 @@ fn set_fields(cx: &mut Context<'_, '_>, args: Args<'_>) -> Result<usize, Command
 /// `HSETNX key field value`
 fn hsetnx(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let is_set = cx.hash(&args[1]).modify_fields(iter::once(&args[2]), |fields| {
-        if fields.get(&args[2]).is_some() {
+        if fields.get(&args[2])?.is_some() {
             return Ok((false, None));
         }
-        fields.set(&args[2], &args[3], None);
+        fields.put(&args[2], &args[3], None)?;
         Ok((true, Some("hset")))
     })?;
     reply.integer(i64::from(is_set));
@@ -120,13 +120,13 @@ fn hdel(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
 fn hincrby(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let by = parse_integer(&args[3])?;
     let new = cx.hash(&args[1]).modify_fields(iter::once(&args[2]), |fields| {
-        let (old, deadline) = match fields.get(&args[2]) {
-            Some((value, deadline)) => (integer::parse_i64(value), deadline),
+        let (old, deadline) = match fields.get(&args[2])? {
+            Some(field) => (integer::parse_i64(field.bytes), field.deadline),
             None => (Some(0), None),
         };
         let old = old.ok_or(CommandError::text("ERR hash value is not an integer"))?;
         let new = integer::increment(old, by).map_err(CommandError::from_reason)?;
-        fields.set(&args[2], IntegerText::from_i64(new).as_bytes(), deadline);
+        fields.put(&args[2], IntegerText::from_i64(new).as_bytes(), deadline)?;
         Ok((new, Some("hincrby")))
     })?;
     reply.integer(new);
@@ -140,13 +140,13 @@ fn hincrbyfloat(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>)
         return Err(CommandError::text("ERR value is NaN or Infinity"));
     }
     let new = cx.hash(&args[1]).modify_fields(iter::once(&args[2]), |fields| {
-        let (old, deadline) = fields.get(&args[2]).unzip();
+        let (old, deadline) = fields.get(&args[2])?.map(|it| (it.bytes, it.deadline)).unzip();
         let new = float::increment(old, &args[3]);
         let new = new.map_err(|error| match error {
             FloatError::NotAFloat => CommandError::text("ERR hash value is not a float"),
             FloatError::NotFinite => CommandError::from_reason(error),
         })?;
-        fields.set(&args[2], &new, deadline.flatten());
+        fields.put(&args[2], &new, deadline.flatten())?;
         Ok((new, Some("hincrbyfloat")))
     })?;
     reply.bulk(&new);

@@ -203,7 +203,7 @@ fn pop(
     if count.is_some() {
         reply.array_header(items.len());
     }
-    items.iter().for_each(|item| reply.bulk(item));
+    items.iter().for_each(|item| reply.bulk(&item.value));
     Ok(())
 }
 

@@ -178,7 +178,7 @@ fn move_now(
     reply: &mut Reply<'_>,
 ) -> CommandResult {
     let moved = cx.list(&args[1]).move_to(&args[2], ListTransfer::single_item(ends))?;
-    reply.bulk_or_null(moved.first().map(Vec::as_slice));
+    reply.bulk_or_null(moved.first().map(AsRef::as_ref));
     Ok(())
 }
 
@@ -202,7 +202,7 @@ fn move_or_wait(
 ) -> CommandResult {
     match cx.list(&args[1]).move_to(&args[2], ListTransfer::single_item(ends))?.first() {
         Some(item) => {
-            reply.bulk(item);
+            reply.bulk(&item.value);
             Ok(())
         }
         None => cx.wait_for_keys(&[&args[1]], timeout, NullReplyKind::Bulk, reply),
@@ -295,7 +295,7 @@ fn pop_or_wait(
         if let Some(items) = cx.list(key).pop(end, 1)? {
             reply.array_header(2);
             reply.bulk(key);
-            items.iter().for_each(|item| reply.bulk(item));
+            items.iter().for_each(|item| reply.bulk(&item.value));
             return Ok(());
         }
     }

@@ -112,17 +112,24 @@ enum Operation {
     Difference,
 }
 
+fn open<'k>(
+    cx: &mut Context<'_, '_>,
+    mut keys: impl Iterator<Item = &'k [u8]>,
+) -> Result<SetOperands, CommandError> {
+    let first = keys.next();
+    // Deduplicate the keys after the first, because repeating them cannot change the result.
+    let keys = first.into_iter().chain(DistinctKeys::from_keys(keys).keys);
+    SetOperands::open(cx, keys, [ValueType::Set])
+}
+
 /// Combines the sets at `keys`. The result has at most `most` members.
 fn combine<'k>(
     cx: &mut Context<'_, '_>,
     operation: Operation,
-    mut keys: impl Iterator<Item = &'k [u8]>,
+    keys: impl Iterator<Item = &'k [u8]>,
     most: usize,
 ) -> Result<Set, CommandError> {
-    let first = keys.next();
-    // Deduplicate the keys after the first, because repeating them cannot change the result.
-    let keys = first.into_iter().chain(DistinctKeys::from_keys(keys).keys);
-    let mut sets = SetOperands::open(cx, keys, [ValueType::Set])?;
+    let mut sets = open(cx, keys)?;
     let mut combined = Set::default();
     let mut add = |member: &[u8]| {
         combined.add(member);
@@ -177,7 +184,7 @@ fn sinter(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Co
 /// `SINTERCARD numkeys key [key …] [LIMIT limit]`
 fn sintercard(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let (keys, limit) = parse_counted(args, None)?;
-    reply.unsigned_integer(combine(cx, Operation::Intersection, keys.iter(), limit)?.len());
+    reply.unsigned_integer(open(cx, keys.iter())?.count_intersection(cx, limit)?);
     Ok(())
 }
 

@@ -3,7 +3,6 @@
 use aryavarth_acl::spec::arg;
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_keyspace::handles::ElementSelector;
 use aryavarth_resp::{Args, Reply};
 
 use crate::definition::Command;
@@ -112,12 +111,7 @@ fn sismember(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) ->
 
 /// `SMISMEMBER key member [member …]`
 fn smismember(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let asked = args.starting_at(2);
-    let needed: Vec<&[u8]> = asked.iter().collect();
-    cx.set(&args[1]).with_members(ElementSelector::Named(&needed), reply, |members, reply| {
-        reply.array_header(asked.len());
-        members.check_memberships(asked.iter(), |is_member| reply.integer(i64::from(is_member)));
-    })
+    cx.set(&args[1]).reply_with_memberships(args.starting_at(2), reply)
 }
 
 /// `SCARD key`

@@ -2,11 +2,7 @@
 use aryavarth_acl::spec::arg;
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_keyspace::handles::ElementSelector;
-use aryavarth_keyspace::random::generator;
 use aryavarth_resp::{Args, Reply};
-use aryavarth_types::picks;
-use aryavarth_types::set::Member;
 
 use crate::counts::parse_optional_pop_count;
 use crate::definition::Command;
@@ -47,46 +43,25 @@ fn spop(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Comm
     } else if members.is_empty() {
         reply.null();
     }
-    members.iter().for_each(|member| reply.bulk(member));
+    members.names().for_each(|member| reply.bulk(member));
     Ok(())
 }
 
 /// `SRANDMEMBER key [count]`
 fn srandmember(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
-    let pick = |count, length| picks::sample_distinct(count, length, &mut generator());
-    let wanted = match args.get(2) {
-        None => {
-            return cx.set(&args[1]).with_members(
-                ElementSelector::Random(1),
-                reply,
-                |members, reply| {
-                    let picked = pick(1, members.len());
-                    let member = picks::select_at_positions(&picked, members).next();
-                    reply.bulk_or_null(member.as_ref().map(Member::as_bytes));
-                },
-            );
-        }
-        Some(_) if args.len() > 3 => return Err(CommandError::Syntax),
-        Some(count) => SampleCount::parse(count)?,
-    };
-    match wanted {
-        SampleCount::Distinct(count) => cx.set(&args[1]).with_members(
-            ElementSelector::Random(count),
-            reply,
-            |members, reply| {
-                let picked = pick(count, members.len());
-                reply.array_header(picked.len());
-                picks::select_at_positions(&picked, members)
-                    .for_each(|member| reply.bulk(member.as_bytes()));
-            },
-        ),
-        SampleCount::Repeated(count) => {
-            let (set, draws) = cx.set(&args[1]).sample_with_replacement(count)?;
-            let members: Vec<Member<'_>> = set.iter().collect();
+    if args.len() > 3 {
+        return Err(CommandError::Syntax);
+    }
+    let mut set = cx.set(&args[1]);
+    match args.get(2).map(SampleCount::parse).transpose()? {
+        None => reply.bulk_or_null(set.sample(1)?.names().next()),
+        Some(SampleCount::Distinct(count)) => reply.bulk_array(set.sample(count)?.names()),
+        Some(SampleCount::Repeated(count)) => {
+            let draws = set.sample_with_replacement(count)?;
             reply.array_header(draws.count);
-            draws.write_reply(cx, members.len(), reply, |position, reply| {
-                reply.bulk(members[position].as_bytes());
-            })
+            draws
+                .write_reply(cx, reply, |members, index, reply| reply.bulk(members.name(index)))?;
         }
     }
+    Ok(())
 }

@@ -208,13 +208,13 @@ impl Request {
         Ok(())
     }
 
-    /// Combines the sets. The result of an intersection has at most `limit` members.
+    /// Combines the sets into one, aggregating the weighted scores of each member.
     fn combine(
         self,
         cx: &mut Context<'_, '_>,
         operation: Operation,
     ) -> Result<SortedSet, CommandError> {
-        let Request { mut sets, inputs, aggregate, limit, .. } = self;
+        let Request { mut sets, inputs, aggregate, .. } = self;
         // Group the weights by set, because a key may be given more than once.
         let mut weights = vec![Vec::new(); sets.len()];
         inputs.iter().for_each(|input| weights[input.place].push(input.weight));
@@ -239,7 +239,7 @@ impl Request {
                 }
             }
             Operation::Intersection => {
-                sets.intersect(cx, limit, |member, scores| {
+                sets.intersect(cx, usize::MAX, |member, scores| {
                     let inputs = places.iter().flat_map(|place| {
                         weights[*place].iter().map(|weight| (*weight, scores[*place]))
                     });
@@ -247,10 +247,7 @@ impl Request {
                         Some(aggregate.combine(before, aggregate.weighted_score(weight, score)))
                     });
                     push_member(&mut combined, member, score.unwrap_or_default());
-                    match combined.len() < limit {
-                        true => ControlFlow::Continue(()),
-                        false => ControlFlow::Break(()),
-                    }
+                    ControlFlow::Continue(())
                 })?;
             }
             // Nothing is left if the first set is also subtracted.
@@ -308,7 +305,7 @@ fn zdiff(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> Com
 /// `ZINTERCARD numkeys key [key …] [LIMIT limit]`
 fn zintercard(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let request = read(cx, args, 1, Operation::Intersection, Purpose::Count)?;
-    reply.unsigned_integer(request.combine(cx, Operation::Intersection)?.len());
+    reply.unsigned_integer(request.sets.count_intersection(cx, request.limit)?);
     Ok(())
 }
 

@@ -2,12 +2,9 @@
 use aryavarth_acl::spec::arg;
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_keyspace::handles::ElementSelector;
 use aryavarth_keyspace::handles::draws::OUT_OF_RANGE;
-use aryavarth_keyspace::random::generator;
 use aryavarth_resp::double::write_f64;
 use aryavarth_resp::{Args, Reply};
-use aryavarth_types::picks;
 
 use super::{Scores, WITHSCORES, show};
 use crate::definition::Command;
@@ -64,13 +61,10 @@ fn zrandmember(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) 
         Some(SampleCount::Distinct(count)) => count,
         Some(SampleCount::Repeated(count)) => return repeat(cx, &args[1], count, scores, reply),
     };
-    let set = cx.sorted_set(&args[1]).load_members(ElementSelector::Random(count))?;
-    let picked = picks::sample_distinct(count, set.len(), &mut generator());
-    let entries: Vec<(&[u8], f64)> = picks::select_at_positions(&picked, set.iter()).collect();
-    match (wanted, entries.first()) {
-        (Some(_), _) => show(entries.into_iter(), scores, reply),
-        (None, Some((member, _))) => reply.bulk(member),
-        (None, None) => reply.null(),
+    let members = cx.sorted_set(&args[1]).sample(count)?;
+    match wanted {
+        Some(_) => show((0..members.len()).map(|it| members.scored_member(it)), scores, reply),
+        None => reply.bulk_or_null(members.names().next()),
     }
     Ok(())
 }
@@ -83,10 +77,10 @@ fn repeat(
     scores: Scores,
     reply: &mut Reply<'_>,
 ) -> CommandResult {
-    let (set, draws) = cx.sorted_set(key).sample_with_replacement(count)?;
+    let draws = cx.sorted_set(key).sample_with_replacement(count)?;
     scores.header(draws.count, reply);
-    draws.write_reply(cx, set.len(), reply, |place, reply| {
-        set.slice(place..place + 1).for_each(|entry| scores.show(entry, reply));
+    draws.write_reply(cx, reply, |members, index, reply| {
+        scores.show(members.scored_member(index), reply);
     })
 }
 

@@ -3,7 +3,6 @@
 use aryavarth_acl::spec::arg::{self, Argument};
 use aryavarth_keyspace::Context;
 use aryavarth_keyspace::error::{CommandError, CommandResult};
-use aryavarth_keyspace::handles::ElementSelector;
 use aryavarth_keyspace::handles::sorted_set::{Direction, MembersToRemove};
 use aryavarth_resp::{Args, Reply};
 use aryavarth_types::score;
@@ -228,8 +227,7 @@ fn show_score(score: Option<f64>, reply: &mut Reply<'_>) {
 /// `ZMSCORE key member [member …]`
 fn zmscore(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> CommandResult {
     let members: Vec<&[u8]> = args.iter().skip(2).collect();
-    let scores =
-        cx.sorted_set(&args[1]).load_members(ElementSelector::Named(&members))?.scores(&members);
+    let scores = cx.sorted_set(&args[1]).scores(&members)?;
     reply.array_header(scores.len());
     scores.into_iter().for_each(|score| show_score(score, reply));
     Ok(())

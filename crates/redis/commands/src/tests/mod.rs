@@ -2,6 +2,7 @@
 //! by the server's golden scripts.
 
 mod batch_limits;
+mod bulk;
 mod chunks;
 mod client;
 mod copies;

@@ -1,5 +1,4 @@
-//! Tests that the single-element code path writes the same records as the multi-element path, which
-//! diffs two collections. A command that names the same element twice takes the multi-element path.
+//! Tests that a command writes only the records that it changes, however often it names an element.
 
 use aryavarth_keyspace::handles::probe::TestProbe;
 
@@ -45,7 +44,7 @@ fn run(client: &mut Client<'_>, words: &[&str]) -> (String, Vec<(Vec<u8>, String
 }
 
 #[test]
-fn single_and_multi_element_commands_write_the_same_records() {
+fn naming_an_element_twice_writes_the_same_records() {
     with_client(|client, _| {
         let long = "x".repeat(9000);
         for number in 1..=2 {

@@ -5,11 +5,13 @@
 //!  large collection   a root, and blocks of elements: see `elements`
 //! ```
 //!
-//! Most functions here handle both forms. Commands that need only a few elements use `selection` or
-//! `elements` instead.
+//! Most functions here handle both forms. Commands that need only a few elements use the
+//! [map](super::map) instead.
 
 use aryavarth::{EntryRef, UnixMillis, WriteEffect};
-use aryavarth_types::elements::{CollectionId, CollectionPart, ElementSink, MAX_UNSPLIT_LENGTH};
+use aryavarth_types::elements::{
+    CollectionId, CollectionPart, ElementSink, ElementSplitStatus, MAX_UNSPLIT_LENGTH,
+};
 use aryavarth_types::json::Json;
 use aryavarth_types::json::tree::DocumentCounters;
 use aryavarth_types::module::{self, ModuleValueHeader};
@@ -142,22 +144,6 @@ impl Collections<'_, '_, '_> {
         })
     }
 
-    /// Returns the number of elements in the collection at `key`, or 0 if it does not exist.
-    /// `count` computes the length of a small collection from its record.
-    pub(in crate::handles) fn length<C: Collection>(
-        &mut self,
-        key: &[u8],
-        count: impl Fn(&[u8]) -> usize,
-    ) -> Result<usize, CommandError> {
-        match self.find_collection(key, C::TYPE, |entry| count(entry.value))? {
-            CollectionLookup::Missing => Ok(0),
-            CollectionLookup::Small(count) => Ok(count),
-            CollectionLookup::Large(CollectionRoot { id, .. }) => {
-                Ok(Elements::open::<C>(self.cx, id).len()? as usize)
-            }
-        }
-    }
-
     /// Returns a copy of the value at `key`, whatever its type. A large collection is packed into a
     /// single value.
     pub(in crate::handles) fn whole_value(
@@ -267,20 +253,23 @@ impl Collections<'_, '_, '_> {
         }
     }
 
-    /// Writes a whole collection and publishes `event`. If the collection is empty, the key is
-    /// removed and `del` is published as well.
-    pub(in crate::handles) fn store<C: Collection>(
+    /// Writes a modified, non-empty collection from its packed `bytes`, and publishes `event`. The
+    /// bytes are decoded only if the collection has grown large enough to be split into blocks.
+    pub(in crate::handles) fn store_packed(
         &mut self,
         key: &[u8],
-        value: &C,
+        value_type: ValueType,
+        bytes: &[u8],
         expires_at: Option<UnixMillis>,
         event: Event,
     ) -> CommandResult {
-        if !value.is_empty() {
-            return self.store_allowing_empty(key, value, expires_at, &[event]);
-        }
-        self.cx.remove_with_events(key, &[event, DEL]);
-        Ok(())
+        let mut scatter = |put: &mut ElementSink<'_>| {
+            types::split_into_elements(value_type.tag(), bytes, put)
+                .unwrap_or(ValueSplitOutcome::new(ElementSplitStatus::No, None))
+        };
+        let root =
+            self.split_value(key, value_type, (bytes.len(), WriteReason::Change), &mut scatter)?;
+        self.write_root_or_packed(key, root, (value_type, bytes), expires_at, &[event])
     }
 
     /// Overwrites `key`, whatever its type, with a collection that does not expire. If the
@@ -300,7 +289,7 @@ impl Collections<'_, '_, '_> {
         Ok(())
     }
 
-    /// Like [`store`](Collections::store), but keeps the key even if the collection is empty.
+    /// Writes a modified collection and publishes `events`. The key is kept even if it is empty.
     pub(in crate::handles) fn store_allowing_empty<C: Collection>(
         &mut self,
         key: &[u8],
@@ -322,33 +311,39 @@ impl Collections<'_, '_, '_> {
         value.encode(&mut bytes);
         let mut scatter =
             |put: &mut ElementSink<'_>| ValueSplitOutcome::from_collection(value, put);
-        match self.split_value(key, C::TYPE, (bytes.len(), occasion), &mut scatter)? {
-            Some(root) => {
-                let packed = WriteEffect::Set { value: &bytes, tag: C::TYPE.tag(), expires_at };
-                ChangeCommands::full_replacement(self.cx, key, packed)
-                    .record_writes(self.cx, |cx| cx.put(key, &Value { expires_at, ..root }, events))
-            }
-            None => self.cx.put(key, &Value { bytes, tag: C::TYPE.tag(), expires_at }, events),
+        let root = self.split_value(key, C::TYPE, (bytes.len(), occasion), &mut scatter)?;
+        self.write_root_or_packed(key, root, (C::TYPE, &bytes), expires_at, events)
+    }
+
+    /// Writes the record of `key`, which is `root` if the collection has been split into blocks and
+    /// its packed bytes otherwise.
+    fn write_root_or_packed(
+        &mut self,
+        key: &[u8],
+        root: Option<Value>,
+        (value_type, bytes): (ValueType, &[u8]),
+        expires_at: Option<UnixMillis>,
+        events: &[Event],
+    ) -> CommandResult {
+        let packed = WriteEffect::Set { value: bytes, tag: value_type.tag(), expires_at };
+        match root {
+            Some(root) => ChangeCommands::full_replacement(self.cx, key, packed)
+                .record_writes(self.cx, |cx| cx.put(key, &Value { expires_at, ..root }, events)),
+            None => self.cx.write(key, packed, events),
         }
     }
 
-    /// Finishes an update to the elements of the collection at `key`: publishes `event`, and
-    /// removes the key if no elements remain. If the collection cannot be read, this fails and
-    /// leaves the changes in the batch.
-    pub(in crate::handles) fn finish_update<C: Collection>(
+    /// Removes the key and the owner record of a large collection whose last element has been
+    /// removed, and publishes `event` followed by `del`.
+    pub(in crate::handles) fn remove_emptied(
         &mut self,
         key: &[u8],
         id: CollectionId,
         event: Event,
-    ) -> Result<(), CommandError> {
-        if Elements::open::<C>(self.cx, id).is_empty()? {
-            let state = self.cx.queue();
-            state.stage_element(&id.element_key(CollectionPart::Owner, &[]), None);
-            state.invalidate_summary(id);
-            self.cx.remove_with_events(key, &[event, DEL]);
-        } else {
-            self.cx.publish_element_change(key, id, event);
-        }
-        Ok(())
+    ) {
+        let state = self.cx.queue();
+        state.stage_element(&id.element_key(CollectionPart::Owner, &[]), None);
+        state.invalidate_summary(id);
+        self.cx.remove_with_events(key, &[event, DEL]);
     }
 }

@@ -1,16 +1,14 @@
 //! Supports collections that are split into elements here, but for which Redis would use a compact
-//! encoding. This module reads them in Redis's order and keeps track of their encoding. See
-//! [`CompactState`].
+//! encoding. This module reads them in Redis's order. See [`CompactState`].
 
 use aryavarth::EntryRef;
 use aryavarth_types::blocks::InsertionOrder;
 use aryavarth_types::elements::{CollectionPart, CompactState, Element, split_deadline};
 use aryavarth_types::list::{List, MAX_LISTPACK};
-use aryavarth_types::types::{Collection, NamedCollection, ValueType, is_root};
+use aryavarth_types::types::{Collection, ValueType, is_root};
 
 use super::collections::{Collections, MALFORMED};
 use super::context::Value;
-use super::difference::ElementDiff;
 use super::elements::{CollectionRoot, Elements};
 use crate::blocks::ElementBuffer;
 use crate::error::CommandError;
@@ -19,8 +17,8 @@ use crate::error::CommandError;
 const MAX_SAVING: usize = 3;
 
 /// Copies the buffered elements, together with their insertion order.
-pub(super) fn copy_with_insertion_order(stretch: &ElementBuffer) -> Vec<(Element, InsertionOrder)> {
-    stretch.iter().map(|it| (it.to_element(), it.insertion_order())).collect()
+pub(super) fn copy_with_insertion_order(buffer: &ElementBuffer) -> Vec<(Element, InsertionOrder)> {
+    buffer.iter().map(|it| (it.to_element(), it.insertion_order())).collect()
 }
 
 impl Collections<'_, '_, '_> {
@@ -39,17 +37,17 @@ impl Collections<'_, '_, '_> {
 
     /// Calls `take` with the unexpired names and values of a compact hash or set, in the order that
     /// Redis would return them.
-    pub(super) fn with_ordered_elements<C: NamedCollection, R>(
+    pub(super) fn with_ordered_elements<C: Collection, R>(
         &mut self,
         root: CollectionRoot,
         take: impl FnOnce(&[(&[u8], &[u8])]) -> R,
     ) -> Result<R, CommandError> {
-        let stretch = Elements::open::<C>(self.cx, root.id).read_into_buffer()?;
+        let buffer = Elements::open::<C>(self.cx, root.id).read_into_buffer()?;
         let now = self.cx.now();
         let mut first = Vec::new();
-        let mut arrived = Vec::with_capacity(stretch.len());
+        let mut arrived = Vec::with_capacity(buffer.len());
         let mut key = Vec::new();
-        for (number, copied) in (0_u32..).zip(stretch.iter()) {
+        for (number, copied) in (0_u32..).zip(buffer.iter()) {
             if copied.insertion_order() != InsertionOrder::NONE {
                 // Pack the insertion order and the index into one integer, which sorts faster than
                 // a tuple.
@@ -72,12 +70,12 @@ impl Collections<'_, '_, '_> {
         }
         first.sort_by_key(|(order, _)| *order);
         arrived.sort_unstable();
-        let mut all = Vec::with_capacity(stretch.len());
+        let mut all = Vec::with_capacity(buffer.len());
         all.extend(first.into_iter().map(|(_, element)| element));
         all.extend(
             arrived
                 .into_iter()
-                .filter_map(|it| stretch.get(usize::from(it as u16)))
+                .filter_map(|it| buffer.get(usize::from(it as u16)))
                 .map(|it| (it.name(), it.value())),
         );
         Ok(take(&all))
@@ -119,32 +117,5 @@ impl Collections<'_, '_, '_> {
             bytes += item.value.len();
         }
         Ok(bytes <= MAX_SAVING * MAX_LISTPACK)
-    }
-
-    /// Computes the collection's compact encoding state after `difference` is applied, and assigns
-    /// an insertion order to the new elements.
-    pub(super) fn next_compact_encoding_state<C: NamedCollection>(
-        &mut self,
-        root: CollectionRoot,
-        difference: &mut ElementDiff<'_>,
-    ) -> Result<Option<CompactState>, CommandError> {
-        let set = difference.upserts().filter(|((part, _), _)| [C::MAIN, C::LAST].contains(part));
-        let mut compact = set.fold(root.compact, |it, ((part, suffix), value)| {
-            it?.state_after_insert(part, suffix, value)
-        });
-        let growth = difference.element_count_delta(&[C::MAIN, C::LAST]);
-        if let Some(CompactState { encoding, .. }) = compact.filter(|_| growth > 0) {
-            let mut elements = Elements::open::<C>(self.cx, root.id);
-            let most = CompactState::capacity(C::TYPE, encoding) as i64;
-            // Expired fields stay in the store until they are swept, and must not let a compact
-            // hash grow without bound.
-            if elements.len()? as i64 + growth > most || elements.stored_len()? as i64 > 4 * most {
-                compact = None;
-            }
-        }
-        if let Some(compact) = compact.as_mut().filter(|it| it.tracks_insertion_order(C::TYPE)) {
-            compact.last = difference.assign_insertion_order(compact.last);
-        }
-        Ok(compact)
     }
 }

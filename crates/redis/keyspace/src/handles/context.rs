@@ -30,7 +30,6 @@ use super::copies::MAX_SMALL_REQUEST_BYTES;
 use super::hash::HashHandle;
 use super::key::KeyHandle;
 use super::list::ListHandle;
-use super::selection::PartialCollections;
 use super::set::SetHandle;
 use super::sorted_set::SortedSetHandle;
 use super::stream::StreamHandle;
@@ -222,11 +221,6 @@ impl<'c, 's> Context<'c, 's> {
     #[inline]
     pub(super) fn collections(&mut self) -> Collections<'_, 'c, 's> {
         Collections { cx: self }
-    }
-
-    #[inline]
-    pub(super) fn partial_collections(&mut self) -> PartialCollections<'_, 'c, 's> {
-        PartialCollections { cx: self }
     }
 }
 

@@ -34,7 +34,7 @@ use aryavarth_types::stream::Stream;
 use aryavarth_types::types::{Collection, ValueType};
 use aryavarth_write_path::{BatchId, ChangedRecords, CollectionSummary, QueueState};
 
-use self::walk::ElementCursor;
+pub(super) use self::walk::ElementCursor;
 use super::collections::MALFORMED;
 use super::context::{LARGE_VALUE_BYTES, Value};
 use crate::Context;
@@ -394,21 +394,5 @@ impl<'s> Elements<'_, '_, 's> {
     /// Loads the whole collection into memory.
     pub fn load_all<C: Collection>(&mut self) -> Result<C, CommandError> {
         C::gather(&mut self.read_all()?.into_iter()).ok_or(MALFORMED)
-    }
-
-    /// Loads a partial collection that contains only the elements with the given suffixes, in
-    /// suffix order.
-    pub fn load_by_suffixes<C: Collection>(
-        &mut self,
-        suffixes: impl IntoIterator<Item = Vec<u8>>,
-    ) -> Result<C, CommandError> {
-        let mut suffixes: Vec<Vec<u8>> = suffixes.into_iter().collect();
-        suffixes.sort_unstable();
-        suffixes.dedup();
-        let mut found = Vec::with_capacity(suffixes.len());
-        for suffix in suffixes {
-            found.extend(self.find_by_suffix(&suffix)?);
-        }
-        C::gather(&mut found.into_iter()).ok_or(MALFORMED)
     }
 }

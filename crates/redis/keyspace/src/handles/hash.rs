@@ -5,22 +5,57 @@ use std::collections::HashSet;
 use aryavarth::UnixMillis;
 use aryavarth_resp::{Args, Reply};
 use aryavarth_settings::KeyEvents;
-use aryavarth_types::hash::{Field, Fields, Hash};
-use aryavarth_types::types::ValueType;
+use aryavarth_types::hash::{Field, FieldValue, Fields, Hash};
 
-use super::changes::{self, ChangeCommands, ChangeDescription};
-use super::collections::CollectionLookup;
+use super::changes;
 use super::draws::SampleWithReplacement;
-use super::elements::Elements;
+use super::map::{CollectionMap, MapView, Sample};
 use super::page::{PageRequest, ScanPaging};
-use super::selection::{ElementSelector, ElementsByName};
-use super::write::DEL;
+use super::write::{DEL, Event};
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
 
-/// The hash fields loaded for a command to [change](HashHandle::modify_fields), using `get`, `set`,
-/// `set_deadline` and `remove`. Empty if the hash does not exist.
-pub type NamedFields = ElementsByName<Hash>;
+/// A hash that is open for [modification](HashHandle::modify_fields). It is empty if the key does
+/// not exist. All methods fail if the store cannot be read.
+pub struct HashEditor<'e, 'k, 'c, 's> {
+    cx: &'e mut Context<'c, 's>,
+    map: &'e mut CollectionMap<'k, Hash>,
+}
+
+impl HashEditor<'_, '_, '_, '_> {
+    /// Returns the value and deadline of a field.
+    pub fn get(&mut self, name: &[u8]) -> Result<Option<FieldValue<'_>>, CommandError> {
+        self.map.get(self.cx, name)
+    }
+
+    /// Sets a field's value and deadline, and returns whether the field is new.
+    pub fn put(
+        &mut self,
+        name: &[u8],
+        bytes: &[u8],
+        deadline: Option<UnixMillis>,
+    ) -> Result<bool, CommandError> {
+        self.map.put(self.cx, name, FieldValue { bytes, deadline })
+    }
+
+    /// Changes the deadline of a field, if it exists.
+    pub fn set_deadline(&mut self, name: &[u8], deadline: Option<UnixMillis>) -> CommandResult {
+        self.map.set_deadline(self.cx, name, deadline)
+    }
+
+    /// Removes a field, and returns whether it existed.
+    pub fn remove(&mut self, name: &[u8]) -> Result<bool, CommandError> {
+        self.map.remove(self.cx, name)
+    }
+
+    /// Removes several fields, and returns how many of them existed.
+    fn remove_all<'n>(
+        &mut self,
+        mut names: impl Iterator<Item = &'n [u8]>,
+    ) -> Result<usize, CommandError> {
+        names.try_fold(0, |removed, name| Ok(removed + usize::from(self.remove(name)?)))
+    }
+}
 
 /// A handle to the hash at a key, which may not exist. Expired fields are invisible.
 ///
@@ -36,10 +71,7 @@ pub struct HashHandle<'h, 'c, 's> {
 impl HashHandle<'_, '_, '_> {
     /// Returns the number of fields, or 0 if the hash does not exist.
     pub fn len(&mut self) -> Result<usize, CommandError> {
-        let now = self.cx.now();
-        self.cx
-            .collections()
-            .length::<Hash>(self.key, |packed| Fields::from_packed(packed, now).unexpired_count())
+        MapView::<Hash>::read(self.cx, self.key, |hash| hash.len())
     }
 
     /// Calls `take` with the value of `field`. If `take` is called twice, its last result is
@@ -47,32 +79,26 @@ impl HashHandle<'_, '_, '_> {
     pub fn get<R>(
         &mut self,
         field: &[u8],
-        take: impl FnMut(Option<&[u8]>) -> R,
+        mut take: impl FnMut(Option<&[u8]>) -> R,
     ) -> Result<R, CommandError> {
-        self.cx.partial_collections().with_element::<Hash, R>(self.key, field, take)
+        let found = MapView::<Hash>::read_existing(self.cx, self.key, |hash| {
+            hash.get(field, |value| take(Some(value.bytes)))
+        })?;
+        Ok(found.flatten().unwrap_or_else(|| take(None)))
     }
 
-    /// Calls `show` with a subset of the hash that includes every existing field in `needed`.
-    pub fn with_fields(
+    /// Replies with an array that has one entry for each of `names`. `show` writes the entry, given
+    /// the field's value or `None` if it does not exist.
+    pub fn reply_with_fields(
         &mut self,
-        needed: ElementSelector<'_>,
+        names: Args<'_>,
         reply: &mut Reply<'_>,
-        mut show: impl FnMut(Fields<'_>, &mut Reply<'_>),
+        show: impl Fn(Option<FieldValue<'_>>, &mut Reply<'_>),
     ) -> CommandResult {
-        let now = self.cx.now();
-        let start = reply.buffer().len();
-        let found = self.cx.partial_collections().with_packed_selection::<Hash, _>(
-            self.key,
-            needed,
-            |packed| {
-                reply.buffer().truncate(start);
-                show(Fields::from_packed(packed, now), reply);
-            },
-        )?;
-        if found.is_none() {
-            show(Fields::from_packed(&[], now), reply);
-        }
-        Ok(())
+        MapView::<Hash>::reply(self.cx, self.key, reply, |hash, reply| {
+            reply.array_header(names.len());
+            hash.get_each(names.iter(), |value| show(value, reply))
+        })
     }
 
     /// Replies with all fields. `header` starts the reply given the field count, and `show` writes
@@ -83,39 +109,9 @@ impl HashHandle<'_, '_, '_> {
         header: impl Fn(&mut Reply<'_>, usize),
         show: impl Fn(&mut Reply<'_>, &[u8], &[u8]),
     ) -> CommandResult {
-        let now = self.cx.now();
-        let start = reply.buffer().len();
-        let found = self.cx.collections().find_collection(self.key, ValueType::Hash, |entry| {
-            let fields = Fields::from_packed(entry.value, now);
-            reply.buffer().truncate(start);
-            header(reply, fields.unexpired_count());
-            fields.for_each(|field| show(reply, field.name, field.value));
-        })?;
-        match found {
-            CollectionLookup::Missing => header(reply, 0),
-            CollectionLookup::Small(()) => {}
-            CollectionLookup::Large(root) if root.compact.is_some() => {
-                self.cx.collections().with_ordered_elements::<Hash, _>(root, |fields| {
-                    header(reply, fields.len());
-                    fields.iter().for_each(|(name, value)| show(reply, name, value));
-                })?
-            }
-            CollectionLookup::Large(root) => {
-                let mut hash = Elements::open::<Hash>(self.cx, root.id);
-                // Read the expiring fields first, because the reply header needs their count.
-                let mut last = reply.new_fragment();
-                let mut expiring = 0;
-                hash.for_each_expiring_field(|name, value| {
-                    show(&mut last.reply(), name, value);
-                    expiring += 1;
-                })?;
-                let lasting = hash.non_expiring_len()?;
-                header(reply, lasting as usize + expiring);
-                hash.for_each_name_and_value(lasting, |name, value| show(reply, name, value))?;
-                reply.append(&last);
-            }
-        }
-        Ok(())
+        MapView::<Hash>::reply(self.cx, self.key, reply, |hash, reply| {
+            hash.reply_with_all(reply, &header, &show)
+        })
     }
 
     /// Calls `take` with at least the fields needed for one `HSCAN` page, or returns `None` if the
@@ -126,74 +122,67 @@ impl HashHandle<'_, '_, '_> {
         mut take: impl FnMut(Fields<'_>, ScanPaging) -> R,
     ) -> Result<Option<R>, CommandError> {
         let now = self.cx.now();
-        let take = |packed: &[u8], extent: ScanPaging| {
-            let fields = Fields::from_packed(packed, now);
-            let extent = if fields.is_compact() { extent } else { ScanPaging::Pages };
-            take(fields, extent)
-        };
-        self.cx.partial_collections().with_packed_scan_page::<Hash, _>(self.key, request, take)
+        MapView::<Hash>::read_existing(self.cx, self.key, |hash| {
+            let (page, paging) = hash.scan_page(request)?;
+            Ok(take(Fields::from_packed(&page, now), paging))
+        })
     }
 
-    /// Samples `count` random fields with replacement.
+    /// Returns up to `count` distinct fields, chosen at random.
+    pub fn sample(&mut self, count: usize) -> Result<Sample, CommandError> {
+        let sample = MapView::<Hash>::read(self.cx, self.key, |view| view.sample(count))?;
+        self.cx.check_memory().map(|()| sample)
+    }
+
+    /// Draws `count` random fields, which may repeat.
     pub fn sample_with_replacement(
         &mut self,
         count: usize,
-    ) -> Result<(Hash, SampleWithReplacement), CommandError> {
-        let now = self.cx.now();
-        let (mut hash, mut draws) =
-            SampleWithReplacement::sample::<Hash>(self.cx, self.key, count)?;
-        hash.remove_expired(now);
-        if hash.fields().next().is_none() {
-            draws.count = 0;
-        }
-        Ok((hash, draws))
+    ) -> Result<SampleWithReplacement, CommandError> {
+        SampleWithReplacement::draw::<Hash>(self.cx, self.key, count)
     }
 
     /// Sets fields from alternating names and values, clearing their deadlines. Returns the number
     /// of new fields.
     pub fn set(&mut self, fields: Args<'_>) -> Result<usize, CommandError> {
         self.modify_fields(fields.iter().step_by(2), |hash| {
-            let are_new = fields.pairs().map(|(name, value)| hash.set(name, value, None));
-            Ok((are_new.filter(|is_new| *is_new).count(), Some("hset")))
+            let mut added = 0;
+            for (name, value) in fields.pairs() {
+                added += usize::from(hash.put(name, value, None)?);
+            }
+            Ok((added, Some("hset")))
         })
     }
 
     /// Removes the named fields, and returns how many of them existed.
     pub fn remove(&mut self, names: Args<'_>) -> Result<usize, CommandError> {
         self.modify_fields(names.iter(), |hash| {
-            let removed = hash.remove(names.iter());
+            let removed = hash.remove_all(names.iter())?;
             Ok((removed, (removed > 0).then_some("hdel")))
         })
     }
 
-    /// Loads the fields in `names` and passes them to `change`, which may access only those fields
+    /// Opens the hash and passes it to `change`, which may access only the fields in `names`
     /// and their deadlines. The closure returns `(result, event)`, and nothing is written if the
     /// event is `None`.
     pub fn modify_fields<'n, R>(
         &mut self,
-        names: impl ExactSizeIterator<Item = &'n [u8]> + Clone,
-        change: impl FnOnce(&mut NamedFields) -> Result<(R, Option<&'static str>), CommandError>,
+        names: impl ExactSizeIterator<Item = &'n [u8]>,
+        change: impl FnOnce(
+            &mut HashEditor<'_, '_, '_, '_>,
+        ) -> Result<(R, Option<&'static str>), CommandError>,
     ) -> Result<R, CommandError> {
-        let mut fields =
-            self.cx.partial_collections().select_named::<Hash>(self.key, names.clone())?;
-        let now = self.cx.now();
-        let expired =
-            changes::is_change_capture_enabled(self.cx).then(|| fields.expired_field_names(now));
-        fields.remove_expired(now);
-        let before = expired.map(|expired| FormerFields::of(&mut fields, names, expired));
-        let (result, event) = change(&mut fields)?;
-        if let Some(event) = event {
-            let change = ChangeCommands::partial_update(self.cx, self.key, |it| match before {
-                Some(before) => before.describe(&mut fields, it),
-                None => it.abandon(),
-            });
-            fields.convert_to_selection_if_expiring()?;
-            self.cx.partial_collections().save_named(
-                self.key,
-                &fields,
-                change,
-                (KeyEvents::HASH, event),
-            )?;
+        let cx = &mut *self.cx;
+        let mut map = CollectionMap::<Hash>::open_for_names(cx, self.key, names.len())?;
+        let former = match changes::is_change_capture_enabled(cx) {
+            true => Some(FormerFields::read(cx, &mut map, names)?),
+            false => None,
+        };
+        let (result, event) = change(&mut HashEditor { cx, map: &mut map })?;
+        match (event, former) {
+            (None, _) => {}
+            (Some(event), Some(former)) => former.save(cx, &mut map, (KeyEvents::HASH, event))?,
+            (Some(event), None) => map.save(cx, (KeyEvents::HASH, event), |it| it.abandon())?,
         }
         Ok(result)
     }
@@ -207,16 +196,18 @@ impl HashHandle<'_, '_, '_> {
         &mut self,
         fields: Args<'_>,
         deadline: UnixMillis,
-        is_met: impl FnOnce(&mut NamedFields) -> bool,
+        is_met: impl FnOnce(&mut HashEditor<'_, '_, '_, '_>) -> Result<bool, CommandError>,
     ) -> Result<bool, CommandError> {
         let key = self.key;
         let names = fields.iter().step_by(2);
         if deadline > self.cx.now() {
             let is_set = self.modify_fields(names, |hash| {
-                if !is_met(hash) {
+                if !is_met(hash)? {
                     return Ok((false, None));
                 }
-                fields.pairs().for_each(|(name, value)| _ = hash.set(name, value, Some(deadline)));
+                for (name, value) in fields.pairs() {
+                    hash.put(name, value, Some(deadline))?;
+                }
                 Ok((true, Some("hset")))
             })?;
             if is_set {
@@ -224,16 +215,18 @@ impl HashHandle<'_, '_, '_> {
             }
             return Ok(is_set);
         }
-        let count =
-            |hash: &mut NamedFields| Ok((is_met(hash).then(|| hash.remove(names.clone())), None));
+        let count = |hash: &mut HashEditor<'_, '_, '_, '_>| {
+            Ok((is_met(hash)?.then(|| hash.remove_all(names.clone())).transpose()?, None))
+        };
         let Some(count) = self.modify_fields(names.clone(), count)? else { return Ok(false) };
         let set = (KeyEvents::HASH, "hset");
         let removed = (KeyEvents::HASH, "hdel");
         if count > 0 {
             return self.cx.write_atomically(|cx| {
                 cx.add_event(key, set);
-                cx.hash(key)
-                    .modify_fields(names.clone(), |hash| Ok((hash.remove(names) > 0, Some("hdel"))))
+                cx.hash(key).modify_fields(names.clone(), |hash| {
+                    Ok((hash.remove_all(names)? > 0, Some("hdel")))
+                })
             });
         }
         // Nothing is written, so publish the events directly instead of attaching them to a batch.
@@ -261,43 +254,57 @@ struct FormerFields<'n> {
 }
 
 impl<'n> FormerFields<'n> {
-    fn of(
-        fields: &mut NamedFields,
+    fn read(
+        cx: &mut Context<'_, '_>,
+        map: &mut CollectionMap<'_, Hash>,
         names: impl ExactSizeIterator<Item = &'n [u8]>,
-        expired: Vec<Vec<u8>>,
-    ) -> FormerFields<'n> {
-        let mut former = FormerFields { named: Vec::new(), expired, had_deadline: false };
+    ) -> Result<FormerFields<'n>, CommandError> {
         let is_single = names.len() == 1;
         let mut seen = HashSet::new();
+        let mut named = Vec::new();
+        let mut had_deadline = false;
         for name in names.filter(|name| is_single || seen.insert(*name)) {
-            let deadline = fields.get(name).map(|(_, deadline)| deadline);
-            former.named.push((name, deadline.is_some()));
-            former.had_deadline |= deadline.flatten().is_some();
+            let value = map.get(cx, name)?;
+            named.push((name, value.is_some()));
+            had_deadline |= value.is_some_and(|value| value.deadline.is_some());
         }
-        former
+        Ok(FormerFields { named, expired: map.expired_names(cx.now()), had_deadline })
     }
 
-    fn describe(self, fields: &mut NamedFields, it: &mut ChangeDescription<'_>) {
+    /// Saves the hash, and describes to replicas how its fields differ from their former state.
+    fn save(
+        self,
+        cx: &mut Context<'_, '_>,
+        map: &mut CollectionMap<'_, Hash>,
+        event: Event,
+    ) -> CommandResult {
         let mut present = Vec::new();
-        let mut absent = self.expired;
-        absent.retain(|name| fields.get(name).is_none());
+        let mut absent = Vec::new();
+        for name in &self.expired {
+            if map.get(cx, name)?.is_none() {
+                absent.push(name.as_slice());
+            }
+        }
         for (name, existed) in self.named {
-            match fields.get(name) {
-                Some((value, deadline)) => present.push((name, value.to_vec(), deadline)),
-                None if existed => absent.push(name.to_vec()),
+            match map.get(cx, name)? {
+                Some(value) => present.push((name, value.bytes.to_vec(), value.deadline)),
+                None if existed => absent.push(name),
                 None => {}
             }
         }
-        it.set_fields(present.iter().map(|&(name, ref value, deadline)| Field {
-            name,
-            value,
-            deadline,
-        }));
-        // Resend the key's deadline, because on a lagging replica the fields may already have
-        // expired and taken the key with them.
-        if self.had_deadline && !present.is_empty() && fields.key_deadline().is_some() {
-            it.set_deadline(fields.key_deadline());
-        }
-        it.remove_fields(absent);
+        let key_deadline = map.key_deadline();
+        map.save(cx, event, move |it| {
+            it.set_fields(present.iter().map(|&(name, ref value, deadline)| Field {
+                name,
+                value,
+                deadline,
+            }));
+            // Resend the key's deadline, because on a lagging replica the fields may already have
+            // expired and taken the key with them.
+            if self.had_deadline && !present.is_empty() && key_deadline.is_some() {
+                it.set_deadline(key_deadline);
+            }
+            it.remove_fields(absent);
+        })
     }
 }

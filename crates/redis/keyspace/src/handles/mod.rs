@@ -40,8 +40,8 @@
 //! | module | contents |
 //! |---|---|
 //! | `collections`, `division` | finding out how a value is stored, and writing whole values |
-//! | `selection`, `difference` | loading the elements that a command needs, and finding those it changed |
-//! | `elements`, `ranked`, `known_ranks` | element-level access to large collections |
+//! | `map` | the ordered map behind lists, sets, hashes and sorted sets |
+//! | `elements`, `element_writes` | element-level access to large collections |
 //! | `long_string`, `open_string` | chunk-level access to long strings |
 //! | `detach` | splitting a long value when its key is renamed or gets a new deadline |
 
@@ -57,10 +57,10 @@ mod contained;
 pub mod context;
 pub mod copies;
 mod detach;
-mod difference;
 pub mod distinct_keys;
 pub mod document;
 pub mod draws;
+mod element_writes;
 mod elements;
 mod encoding_limits;
 pub mod hash;
@@ -69,6 +69,7 @@ mod split;
 
 pub mod list;
 mod long_string;
+mod map;
 mod open_string;
 mod opening;
 pub mod operands;
@@ -76,11 +77,9 @@ pub mod page;
 pub mod prefetch;
 #[cfg(feature = "simulation")]
 pub mod probe;
-mod ranked;
 mod read;
 mod remainder;
 mod restore;
-mod selection;
 pub mod sequence;
 pub mod set;
 pub mod sorted_set;
@@ -94,4 +93,4 @@ pub mod waiting;
 pub mod work;
 pub mod write;
 
-pub use self::selection::ElementSelector;
+pub use self::map::{ListItem, Sample};

@@ -5,16 +5,20 @@
 //!  SDIFF  large small     the members of `large` one by one ─▶ is it in `small`?
 //! ```
 //!
-//! Members of a large set are looked up by name instead of loading the set, so the cost depends on
-//! the smallest set of an intersection, or the first set of a difference. Once a set has been
-//! probed as many times as it has members, it is loaded after all, so that a difference never takes
-//! much longer than reading every set.
+//! One set drives the operation, and each of its members is searched for in the others. The cost
+//! therefore depends on the smallest set of an intersection, or the first set of a difference.
+//! A set in blocks is searched in one of three ways:
+//!
+//! - If it is much larger than the driving set, each member is looked up by name.
+//! - If the sizes are similar and the driving set is in blocks too, both are read side by side, as
+//!   in a merge join. This works because all sets order their blocks by the same hash of the names.
+//! - Otherwise it is loaded into memory once the lookups have cost as much as loading it would.
 
-use std::cmp::Reverse;
+use std::cmp::{Ordering, Reverse};
 use std::ops::ControlFlow;
 
 use aryavarth_types::elements::{
-    CollectionPart, MAX_ELEMENT_NAME_LENGTH, PrimaryPartRange, unpack_score,
+    CollectionPart, MAX_ELEMENT_NAME_LENGTH, PrimaryPartRange, name_hash, unpack_score,
 };
 use aryavarth_types::set::Set;
 use aryavarth_types::sorted_set::SortedSet;
@@ -22,9 +26,14 @@ use aryavarth_types::table::InsertionOrderedMap;
 use aryavarth_types::types::{Collection, ValueType};
 
 use super::collections::{CollectionLookup, MALFORMED};
-use super::elements::{CollectionRoot, Elements};
+use super::elements::{CollectionRoot, ElementCursor, Elements};
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
+
+/// Approximate number of members that can be read sequentially for the cost of one lookup by name.
+const READS_PER_LOOKUP: usize = 8;
+/// Maximum number of sets that are read side by side.
+const MAX_MERGED_SETS: usize = 8;
 
 /// The input sets of a command, in key order. Members of plain sets have a score of 1. Each member
 /// passed to `visit` counts towards the command's memory, because the caller keeps it.
@@ -47,7 +56,54 @@ enum Members {
         root: CollectionRoot,
         /// Number of lookups made in this set so far.
         searches: usize,
+        /// The cursor that replaces lookups if members are searched for in storage order.
+        merge: Option<Box<MergeCursor>>,
     },
+}
+
+/// Searches a large set for members that arrive in storage order, reading each block only once.
+struct MergeCursor {
+    root: CollectionRoot,
+    cursor: ElementCursor,
+    /// The hash and score of a member that was read but sorts after all that have been searched for.
+    ahead: Option<(u64, f64)>,
+    /// The name of the member in `ahead`.
+    ahead_name: Vec<u8>,
+}
+
+impl MergeCursor {
+    /// Returns the score of `member`, which must sort after the members of all earlier calls.
+    fn find(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        member: &[u8],
+    ) -> Result<Option<f64>, CommandError> {
+        let wanted = (u64::from_be_bytes(name_hash(member)), member);
+        if let Some((hash, score)) = self.ahead {
+            match (hash, self.ahead_name.as_slice()).cmp(&wanted) {
+                Ordering::Less => self.ahead = None,
+                Ordering::Equal => return Ok(Some(score)),
+                Ordering::Greater => return Ok(None),
+            }
+        }
+        let mut elements = Elements::open_parts(cx, self.root.id, NAMES);
+        while let Some(element) = self.cursor.next_buffered(&mut elements)? {
+            let name = element.name();
+            let hash = u64::from_be_bytes(name_hash(name));
+            let order = (hash, name).cmp(&wanted);
+            if order.is_lt() {
+                continue;
+            }
+            let Some(score) = read_score(element.value()) else { return Err(MALFORMED) };
+            if order.is_eq() {
+                return Ok(Some(score));
+            }
+            name.clone_into(&mut self.ahead_name);
+            self.ahead = Some((hash, score));
+            break;
+        }
+        Ok(None)
+    }
 }
 
 impl SetOperands {
@@ -64,9 +120,9 @@ impl SetOperands {
 
     /// Returns the indexes of the sets, ordered from smallest to largest.
     pub fn indexes_by_size(&self) -> Vec<usize> {
-        let mut places: Vec<usize> = (0..self.0.len()).collect();
-        places.sort_by_key(|place| self.0[*place].length);
-        places
+        let mut indexes: Vec<usize> = (0..self.0.len()).collect();
+        indexes.sort_by_key(|index| self.0[*index].length);
+        indexes
     }
 
     /// Calls `visit` with each member that is in every set, and its score in each of them. `most`
@@ -77,10 +133,11 @@ impl SetOperands {
         most: usize,
         mut visit: impl FnMut(&[u8], &[f64]) -> ControlFlow<()>,
     ) -> CommandResult {
-        let places = self.indexes_by_size();
-        let Some((first, others)) = places.split_first() else { return Ok(()) };
+        let indexes = self.indexes_by_size();
+        let Some((first, others)) = indexes.split_first() else { return Ok(()) };
         let smallest = std::mem::take(&mut self.0[*first]);
-        let mut scores = vec![0.0; places.len()];
+        smallest.prepare_merges(cx, &mut self.0);
+        let mut scores = vec![0.0; indexes.len()];
         smallest.each(cx, most, |cx, member, score| {
             scores[*first] = score;
             for other in others {
@@ -91,6 +148,26 @@ impl SetOperands {
             }
             Ok(visit(member, &scores))
         })
+    }
+
+    /// Returns the number of members that are in every set, but at most `limit`.
+    pub fn count_intersection(
+        mut self,
+        cx: &mut Context<'_, '_>,
+        limit: usize,
+    ) -> Result<usize, CommandError> {
+        // A count does not depend on the order, so even compact sets can be read in storage order.
+        for operand in &mut self.0 {
+            if let Members::Large { root, .. } = &mut operand.members {
+                root.compact = None;
+            }
+        }
+        let mut count = 0;
+        self.intersect(cx, limit, |_, _| {
+            count += 1;
+            if count < limit { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+        Ok(count)
     }
 
     /// Calls `visit` with each member, and its score, that is in the first set but in no other.
@@ -105,6 +182,7 @@ impl SetOperands {
         // Probe the largest set first, because it is the most likely to contain the member and end
         // the search.
         others.sort_by_key(|other| Reverse(other.length));
+        first.prepare_merges(cx, others);
         std::mem::take(first).each(cx, most, |cx, member, score| {
             for other in &mut *others {
                 if other.find(cx, member)?.is_some() {
@@ -115,16 +193,16 @@ impl SetOperands {
         })
     }
 
-    /// Calls `visit` with each member of the set at index `place`, consuming that set. `most` is
+    /// Calls `visit` with each member of the set at `index`, consuming that set. `most` is
     /// the same hint as in [`intersect`](SetOperands::intersect).
     pub fn drain_set(
         &mut self,
         cx: &mut Context<'_, '_>,
-        place: usize,
+        index: usize,
         most: usize,
         mut visit: impl FnMut(&[u8], f64) -> ControlFlow<()>,
     ) -> CommandResult {
-        let set = std::mem::take(&mut self.0[place]);
+        let set = std::mem::take(&mut self.0[index]);
         set.each(cx, most, |_, member, score| Ok(visit(member, score)))
     }
 
@@ -168,9 +246,30 @@ impl Operand {
             }
             CollectionLookup::Large(root) => {
                 let length = Elements::open_parts(cx, root.id, NAMES).len()? as usize;
-                Operand { members: Members::Large { root, searches: 0 }, length }
+                Operand { members: Members::Large { root, searches: 0, merge: None }, length }
             }
         })
+    }
+
+    /// Opens a merge cursor on each of `others` that is cheaper to read alongside this set than to
+    /// search by name.
+    fn prepare_merges(&self, cx: &mut Context<'_, '_>, others: &mut [Operand]) {
+        if !matches!(&self.members, Members::Large { root, .. } if !has_redis_order(root)) {
+            return;
+        }
+        // Each cursor has its own buffer, so their number must not be left to the client.
+        let similar = others.iter_mut().filter(|it| it.length <= self.length * READS_PER_LOOKUP);
+        for other in similar.take(MAX_MERGED_SETS) {
+            if let Members::Large { root, merge, .. } = &mut other.members {
+                let cursor = Elements::open_parts(cx, root.id, NAMES).full_scan_cursor();
+                *merge = Some(Box::new(MergeCursor {
+                    root: *root,
+                    cursor,
+                    ahead: None,
+                    ahead_name: Vec::new(),
+                }));
+            }
+        }
     }
 
     /// Returns the score of `member`, or `None` if it is not in the set.
@@ -182,7 +281,8 @@ impl Operand {
         match &mut self.members {
             Members::Plain(set) => Ok(set.contains(member).then_some(1.0)),
             Members::Scored(members) => Ok(members.find(member).map(|row| members.value_at(row))),
-            Members::Large { root, searches } if *searches < self.length => {
+            Members::Large { merge: Some(cursor), .. } => cursor.find(cx, member),
+            Members::Large { root, searches, .. } if *searches * READS_PER_LOOKUP < self.length => {
                 *searches += 1;
                 cx.work_budget().record_element_read()?;
                 if member.len() > MAX_ELEMENT_NAME_LENGTH {
@@ -228,9 +328,7 @@ impl Operand {
                     }
                 }
             }
-            Members::Large { root, .. }
-                if root.compact.is_some() && root.value_type == ValueType::Set =>
-            {
+            Members::Large { root, .. } if has_redis_order(&root) => {
                 // Load a compact set completely, so that the result preserves its member order.
                 let members = Members::Plain(cx.collections().load_all(root)?);
                 return Operand { members, length: self.length }.each(cx, most, visit);
@@ -253,6 +351,12 @@ impl Operand {
         }
         cx.check_element_memory()
     }
+}
+
+/// Returns whether the members must be visited in the order of a listpack or intset, which differs
+/// from the order of their blocks.
+fn has_redis_order(root: &CollectionRoot) -> bool {
+    root.compact.is_some() && root.value_type == ValueType::Set
 }
 
 /// The part in which large sets and sorted sets store their members by name.

@@ -8,11 +8,9 @@ use aryavarth_types::sorted_set::SortedSet;
 use aryavarth_write_path::QueueState;
 
 use super::access::DataAccess;
-use super::collections::CollectionLookup;
 use super::context::{CallState, Context};
 use super::elements::Elements;
-use super::list::large::{LargeList, item_position};
-use super::ranked::LargeSortedSet;
+use super::map::{CollectionMap, MapView};
 use crate::error::{CommandError, CommandResult};
 
 type Result<T> = std::result::Result<T, CommandError>;
@@ -58,21 +56,13 @@ impl<'h, 'c, 's> TestProbe<'h, 'c, 's> {
     pub fn read_list_range(
         mut self,
         key: &[u8],
-        places: Range<usize>,
+        ranks: Range<usize>,
         first: ListEnd,
     ) -> Result<Vec<Vec<u8>>> {
-        let id = self.collection_id(key)?;
-        let mut items = Vec::new();
-        Elements::open::<List>(self.0, id).for_each_in_range(
-            CollectionPart::Items,
-            places,
-            first,
-            |item| {
-                items.push(item.value().to_vec());
-                Ok(())
-            },
-        )?;
-        Ok(items)
+        self.collection_id(key)?;
+        let items =
+            MapView::<List>::read(self.0, key, |list| list.copy_range(ranks.clone(), first))?;
+        Ok(items.into_iter().map(|item| item.value).collect())
     }
 
     /// Returns the items of a large list by stepping from each item to its neighbor.
@@ -96,30 +86,26 @@ impl<'h, 'c, 's> TestProbe<'h, 'c, 's> {
     }
 
     /// Returns the number of members that a large sorted set yields for a range of ranks.
-    pub fn count_members(self, key: &[u8], ranks: Range<usize>) -> Result<usize> {
-        let CollectionLookup::Large(root) = self.0.collections().find_decoded::<SortedSet>(key)?
-        else {
-            return Err(SMALL);
-        };
-        Ok(LargeSortedSet::open(self.0, root).members_in_rank_range(ranks)?.len())
+    pub fn count_members(mut self, key: &[u8], ranks: Range<usize>) -> Result<usize> {
+        self.collection_id(key)?;
+        MapView::<SortedSet>::read(self.0, key, |set| {
+            let mut count = 0;
+            set.range(ranks.clone(), ListEnd::Left, |_, _| count += 1)?;
+            Ok(count)
+        })
     }
 
     /// Returns the stored position of the item at one end of a large list.
-    pub fn list_end_position(self, key: &[u8], end: ListEnd) -> Result<u64> {
-        item_position(&self.list(key)?.peek_end(end, 1)?[0])
+    pub fn list_end_position(mut self, key: &[u8], end: ListEnd) -> Result<u64> {
+        self.collection_id(key)?;
+        Ok(CollectionMap::<List>::open(self.0, key)?.peek(self.0, end, 1)?[0].position())
     }
 
     /// Simulates data loss by removing the first items of a large list without updating its root.
-    pub fn simulate_item_loss(self, key: &[u8], count: usize) -> CommandResult {
-        let mut list = self.list(key)?;
-        let items = list.items(0..count, ListEnd::Left)?;
-        list.remove_from_end(ListEnd::Left, &items)
-    }
-
-    fn list(self, key: &[u8]) -> Result<LargeList<'h, 'c, 's>> {
-        let CollectionLookup::Large(root) = self.0.collections().find_decoded::<List>(key)? else {
-            return Err(SMALL);
-        };
-        Ok(LargeList::open(self.0, root))
+    pub fn simulate_item_loss(mut self, key: &[u8], count: usize) -> CommandResult {
+        self.collection_id(key)?;
+        let mut list = CollectionMap::<List>::open(self.0, key)?;
+        let items = list.peek(self.0, ListEnd::Left, count)?;
+        list.remove_items(self.0, &items)
     }
 }

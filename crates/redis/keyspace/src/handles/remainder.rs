@@ -26,6 +26,20 @@ pub(super) fn is_disk_space_low(data: &Data) -> bool {
     data.store.space().is_ok_and(|space| space.free / 2 < data.store.live_bytes())
 }
 
+/// Returns whether to store the `kept` elements as a new collection instead of writing tombstones
+/// for the `removed` ones. `size` computes the size of a typical element in bytes.
+#[inline]
+pub(super) fn should_rewrite(
+    data: &Data,
+    kept: usize,
+    removed: usize,
+    size: impl FnOnce() -> usize,
+) -> bool {
+    removed >= MIN_REMOVALS_FOR_REWRITE
+        && is_disk_space_low(data)
+        && is_rewrite_cheaper_than_delete(kept, removed, size())
+}
+
 /// Returns whether rewriting `kept` elements takes less space than tombstones for `removed`
 /// elements, given a typical element `size` in bytes.
 pub(super) fn is_rewrite_cheaper_than_delete(kept: usize, removed: usize, size: usize) -> bool {

@@ -2,15 +2,13 @@
 
 use std::ops::Range;
 
-use aryavarth::EntryRef;
-use aryavarth_types::elements::{CollectionPart, PrimaryPartRange, decode_score_suffix};
-use aryavarth_types::list::{Items, ListEnd};
+use aryavarth_types::list::{Items, List, ListEnd};
 use aryavarth_types::set::Members;
-use aryavarth_types::sorted_set::Entries;
+use aryavarth_types::sorted_set::{Entries, SortedSet};
 use aryavarth_types::types::ValueType;
 
-use super::collections::{CollectionLookup, MALFORMED};
-use super::elements::Elements;
+use super::collections::MALFORMED;
+use super::map::MapView;
 use crate::Context;
 use crate::error::CommandError;
 
@@ -40,41 +38,33 @@ pub fn read_elements(
     found.unwrap_or(Ok((ValueType::List, Vec::new())))
 }
 
-/// Reads only a range of a large list or sorted set. `places` maps the collection's length to the
+/// Reads only a range of a list or sorted set. `select` maps the collection's length to the
 /// wanted indexes, counted from the end `first`. Returns `None` if the key holds no such
 /// collection.
 pub fn read_element_range(
     cx: &mut Context<'_, '_>,
     key: &[u8],
     first: ListEnd,
-    places: impl FnOnce(usize) -> Range<usize>,
+    select: impl Fn(usize) -> Range<usize>,
 ) -> Result<Option<Vec<Vec<u8>>>, CommandError> {
-    let ordered = [ValueType::List, ValueType::SortedSet];
-    let is_ordered = |entry: EntryRef<'_>| ordered.iter().any(|it| it.root_tag() == entry.tag);
-    if cx.look_up(key, is_ordered)? != Some(true) {
-        return Ok(None);
-    }
-    let CollectionLookup::Large(root) =
-        cx.collections().find_collection_of_types(key, ordered, |_| ())?
-    else {
-        return Ok(None);
-    };
-    let (parts, part) = match root.value_type {
-        ValueType::List => (PrimaryPartRange::only(CollectionPart::Items), CollectionPart::Items),
-        _ => (PrimaryPartRange::only(CollectionPart::Names), CollectionPart::Scores),
-    };
-    let mut elements = Elements::open_parts(cx, root.id, parts);
-    let length = elements.len()? as usize;
-    let places = places(length);
-    let places = match first {
-        ListEnd::Left => places,
-        ListEnd::Right => length - places.end..length - places.start,
-    };
-    let found = elements.copy_range(part, places, first)?.into_iter().map(|element| match part {
-        CollectionPart::Scores => {
-            Ok(decode_score_suffix(element.suffix()).ok_or(MALFORMED)?.1.to_vec())
+    let ranks = |length: usize| {
+        let selected = select(length);
+        match first {
+            ListEnd::Left => selected,
+            ListEnd::Right => length - selected.end..length - selected.start,
         }
-        _ => Ok(element.value),
-    });
-    found.collect::<Result<_, _>>().map(Some)
+    };
+    match cx.look_up(key, |entry| ValueType::from_record(entry.tag, entry.value))?.flatten() {
+        Some(ValueType::List) => MapView::<List>::read_existing(cx, key, |list| {
+            let ranks = ranks(list.len()?);
+            Ok(list.copy_range(ranks, first)?.into_iter().map(|item| item.value).collect())
+        }),
+        Some(ValueType::SortedSet) => MapView::<SortedSet>::read_existing(cx, key, |set| {
+            let ranks = ranks(set.len()?);
+            let mut members = Vec::new();
+            set.range(ranks, first, |member, _| members.push(member.to_vec()))?;
+            Ok(members)
+        }),
+        _ => Ok(None),
+    }
 }

@@ -189,8 +189,7 @@ impl Context<'_, '_> {
     }
 
     /// Rewrites the root of a large collection after its metadata has changed. The caller must have
-    /// [checked](crate::handles::selection::PartialCollections::has_room_for_difference) that the batch has
-    /// room.
+    /// checked that the batch has room.
     pub(super) fn replace_root(
         &mut self,
         key: &[u8],

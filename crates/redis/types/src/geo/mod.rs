@@ -10,11 +10,9 @@
 //! |---|---|
 //! | `grid` | grid cells and their numbering |
 //! | `area` | circles and boxes, and the cells that cover them |
-//! | `search` | finds the members of a sorted set within an area |
 
 pub mod area;
 mod grid;
-pub mod search;
 
 #[cfg(test)]
 mod tests;

@@ -3,9 +3,14 @@
 use proptest::prelude::*;
 
 use super::area::{Area, Shape};
-use super::search::search;
 use super::*;
-use crate::sorted_set::SortedSet;
+
+/// Counts the points that a search finds when it reads only the score ranges that cover `area`.
+fn count_found(scores: &[f64], area: &Area) -> usize {
+    let read =
+        area.score_ranges().flat_map(|range| scores.iter().filter(move |it| range.contains(it)));
+    read.filter_map(|score| area.distance_if_inside(Point::from_score(*score))).count()
+}
 
 fn point(longitude: f64, latitude: f64) -> Point {
     Point::new(longitude, latitude).unwrap()
@@ -63,9 +68,9 @@ fn geohashes() {
 #[test]
 fn search_wraps_around_the_antimeridian() {
     let near_the_edge = point(179.999, 10.0);
-    let set: SortedSet = [(&b"a"[..], point(-179.999, 10.0).score())].into_iter().collect();
+    let scores = [point(-179.999, 10.0).score()];
     let area = Area { center: near_the_edge, shape: Shape::Circle { radius: 1_000.0 } };
-    assert_eq!(search(&set, &area, usize::MAX).len(), 1);
+    assert_eq!(count_found(&scores, &area), 1);
 }
 
 proptest! {
@@ -89,10 +94,7 @@ proptest! {
             Point::new(center.longitude + east * scale, center.latitude + north * scale)
         });
         let scores: Vec<f64> = near.map(Point::score).collect();
-        let names: Vec<String> = (0..scores.len()).map(|number| number.to_string()).collect();
-        let pairs = names.iter().map(String::as_bytes).zip(scores.iter().copied());
-        let set: SortedSet = pairs.collect();
         let inside = scores.iter().filter(|score| area.distance_if_inside(Point::from_score(**score)).is_some());
-        prop_assert_eq!(search(&set, &area, usize::MAX).len(), inside.count());
+        prop_assert_eq!(count_found(&scores, &area), inside.count());
     }
 }

@@ -1,16 +1,16 @@
 //! The hash type: a map of named fields, each of which can have its own expiration time.
 //!
-//! Read commands use [`Fields`] to work directly on the packed bytes. Write commands decode a
-//! [`Hash`](struct@Hash), modify it and encode it again.
+//! Most commands work [directly on the packed bytes](crate::map). Those that name many fields or
+//! involve field deadlines decode a [`Hash`](struct@Hash), modify it and encode it again.
 
+mod map;
 mod packed;
 #[cfg(test)]
 mod tests;
 
-use std::collections::HashSet;
-
 use aryavarth::UnixMillis;
 
+pub use self::map::FieldValue;
 pub use self::packed::{Field, Fields, field_deadlines, key_deadline, with_key_deadline};
 use self::packed::{Header, read_field};
 use super::elements::{
@@ -19,7 +19,7 @@ use super::elements::{
 };
 use super::rdb::{self, Object};
 use super::table::{InsertionOrderedMap, TextSpan};
-use super::types::{Collection, NamedCollection, RedisConvertible, ValueType};
+use super::types::{Collection, RedisConvertible, ValueType};
 use super::validity::{self, ValueValidationError};
 use crate::elements::{CompactEncoding, CompactState, MAX_LISTPACK_TEXT};
 
@@ -212,34 +212,6 @@ impl Collection for Hash {
             fields.push(name, Content { value, deadline });
         }
         Some(Hash { fields, encoding: Encoding::Hashtable })
-    }
-}
-
-impl NamedCollection for Hash {
-    type Content = Vec<u8>;
-
-    fn content(value: &[u8]) -> Option<Vec<u8>> {
-        Some(value.to_vec())
-    }
-
-    fn find_packed<R>(
-        packed: &[u8],
-        name: &[u8],
-        now: UnixMillis,
-        take: impl FnOnce(Option<&[u8]>) -> R,
-    ) -> R {
-        take(Fields::from_packed(packed, now).get(name).map(|field| field.value))
-    }
-
-    fn remove_named(&mut self, names: &[&[u8]]) -> usize {
-        names.iter().filter(|name| self.remove(name)).count()
-    }
-
-    fn replace(&mut self, names: &[&[u8]], new: &Hash) {
-        // Update the retained fields in place so that they keep their order.
-        let kept: HashSet<&[u8]> = new.fields().map(|field| field.name).collect();
-        names.iter().filter(|name| !kept.contains(*name)).for_each(|name| _ = self.remove(name));
-        new.fields().for_each(|field| _ = self.set(field.name, field.value, field.deadline));
     }
 }
 

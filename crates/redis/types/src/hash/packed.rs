@@ -14,17 +14,13 @@
 
 use aryavarth::UnixMillis;
 
-use super::{Encoding, Hash};
-use crate::packing::{read_bytes, read_length, write_varint};
-use crate::types::Collection;
+use super::Encoding;
+use crate::packing::{is_same_name, read_bytes, read_length, write_varint};
 
 /// The flag in the format byte that is set if fields carry deadlines.
 const MAY_EXPIRE: u8 = 1 << 7;
 /// The byte range of the key's deadline within a packed hash.
 const KEY_DEADLINE: std::ops::Range<usize> = 9..17;
-/// Up to this many names are looked up by scanning the packed bytes. For more, the hash is decoded
-/// first.
-const MAX_LINEAR_LOOKUPS: usize = 8;
 
 /// A field of a hash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +48,7 @@ fn write_deadline(into: &mut Vec<u8>, deadline: Option<UnixMillis>) {
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Header {
     pub encoding: Encoding,
-    may_expire: bool,
+    pub may_expire: bool,
     end: Option<UnixMillis>,
     key_deadline: Option<UnixMillis>,
     /// Number of fields, including expired ones.
@@ -60,6 +56,7 @@ pub(super) struct Header {
 }
 
 impl Header {
+    #[inline]
     pub(super) fn read(from: &mut &[u8]) -> Option<Header> {
         let form = *from.split_off_first()?;
         let may_expire = form & MAY_EXPIRE != 0;
@@ -119,7 +116,6 @@ pub(super) fn encode_fields<'f>(
 /// An iterator over the unexpired fields of a packed hash, in insertion order.
 #[derive(Clone, Debug)]
 pub struct Fields<'a> {
-    packed: &'a [u8],
     header: Option<Header>,
     rest: &'a [u8],
     now: UnixMillis,
@@ -128,29 +124,16 @@ pub struct Fields<'a> {
 impl<'a> Fields<'a> {
     /// Creates an iterator over the fields that have not expired at `now`. Malformed input yields
     /// no fields.
+    #[inline]
     pub fn from_packed(packed: &'a [u8], now: UnixMillis) -> Fields<'a> {
         let mut rest = packed;
-        Fields { packed, header: Header::read(&mut rest), rest, now }
+        Fields { header: Header::read(&mut rest), rest, now }
     }
 
     /// Returns the field named `name`, if it exists and has not expired.
     #[inline]
     pub fn get(&self, name: &[u8]) -> Option<Field<'a>> {
-        self.clone().find(|field| field.name == name)
-    }
-
-    /// Looks up each name and calls `show` with the field, or with `None` if it is absent.
-    pub fn lookup_each<'n>(
-        &self,
-        names: impl ExactSizeIterator<Item = &'n [u8]>,
-        mut show: impl FnMut(Option<Field<'_>>),
-    ) {
-        if names.len() <= MAX_LINEAR_LOOKUPS {
-            return names.for_each(|name| show(self.get(name)));
-        }
-        let mut hash = Hash::decode(self.packed).unwrap_or_default();
-        hash.remove_expired(self.now);
-        names.for_each(|name| show(hash.get(name)));
+        self.clone().find(|field| is_same_name(field.name, name))
     }
 
     /// Returns the number of unexpired fields.

@@ -196,13 +196,8 @@ proptest! {
                 .map(|field| (field.name[0], field.value.to_vec(), field.deadline.map(|at| at.0)))
                 .collect();
             prop_assert_eq!(&found, &model);
-            let all: Vec<[u8; 1]> = (0..=u8::MAX).map(|name| [name]).collect();
-            let mut known = Vec::new();
             let fields = Fields::from_packed(&packed, UnixMillis(0));
-            fields.lookup_each(all.iter().map(|name| &name[..]), |field| {
-                known.extend(field.map(|field| field.name[0]));
-            });
-            prop_assert_eq!(known.len(), model.len());
+            prop_assert!(model.iter().all(|(name, ..)| fields.get(&[*name]).is_some()));
         }
     }
 }

@@ -10,9 +10,8 @@ use super::*;
 #[derive(Clone, Debug)]
 enum Step {
     Push(ListEnd, Vec<Vec<u8>>),
-    Trim(ListEnd, usize),
     Splice(usize, usize, Vec<Vec<u8>>),
-    RemoveEqual(Vec<u8>, ListEnd, usize),
+    RemoveLength(usize),
 }
 
 /// Generates items from a small set, including some whose length needs two bytes to encode.
@@ -29,24 +28,10 @@ fn step() -> impl Strategy<Value = Step> {
     let items = || prop::collection::vec(item(), 0..4);
     prop_oneof![
         4 => (end(), items()).prop_map(|(end, items)| Step::Push(end, items)),
-        1 => (end(), 0_usize..4).prop_map(|(end, count)| Step::Trim(end, count)),
         2 => (0_usize..9, 0_usize..3, items())
             .prop_map(|(start, count, items)| Step::Splice(start, count, items)),
-        1 => (item(), end(), 0_usize..3)
-            .prop_map(|(item, end, most)| Step::RemoveEqual(item, end, most)),
+        2 => item().prop_map(|item| Step::RemoveLength(item.len())),
     ]
-}
-
-fn remove_equal(model: &mut VecDeque<Vec<u8>>, item: &[u8], end: ListEnd, most: usize) -> usize {
-    for removed in 0..most {
-        let found = match end {
-            ListEnd::Left => model.iter().position(|other| other == item),
-            ListEnd::Right => model.iter().rposition(|other| other == item),
-        };
-        let Some(found) = found else { return removed };
-        model.remove(found);
-    }
-    most
 }
 
 proptest! {
@@ -55,6 +40,8 @@ proptest! {
         let mut list = List::default();
         let mut model = VecDeque::new();
         for step in steps {
+            let mut bytes = Vec::new();
+            list.encode(&mut bytes);
             match step {
                 Step::Push(end, items) => {
                     list.push(end, items.iter().map(Vec::as_slice));
@@ -65,27 +52,21 @@ proptest! {
                         }
                     }
                 }
-                Step::Trim(end, count) => {
-                    list.trim(end, count);
-                    for _ in 0..count {
-                        match end {
-                            ListEnd::Left => model.pop_front(),
-                            ListEnd::Right => model.pop_back(),
-                        };
-                    }
-                }
                 Step::Splice(start, count, items) => {
                     let start = start.min(model.len());
                     let range = start..(start + count).min(model.len());
-                    list.splice(range.clone(), items.iter().map(Vec::as_slice));
+                    splice_packed(&mut bytes, range.clone(), items.iter().map(Vec::as_slice));
+                    list = List::decode(&bytes).unwrap();
                     let behind = model.split_off(range.end);
                     model.truncate(range.start);
                     model.extend(items);
                     model.extend(behind);
                 }
-                Step::RemoveEqual(item, end, most) => {
-                    let removed = remove_equal(&mut model, &item, end, most);
-                    prop_assert_eq!(list.remove_occurrences(&item, end, most), removed);
+                Step::RemoveLength(length) => {
+                    let ranks = (0..model.len()).filter(|rank| model[*rank].len() == length);
+                    remove_packed(&mut bytes, ranks.collect::<Vec<_>>().into_iter());
+                    list = List::decode(&bytes).unwrap();
+                    model.retain(|item| item.len() != length);
                 }
             }
             let mut bytes = Vec::new();

@@ -6,14 +6,13 @@
 //!  form 1 byte     │ count │ length │ bytes │ length │ bytes …             in the order of insertion
 //! ```
 //!
-//! Read commands use [`Members`] to work directly on the packed bytes. Commands that modify or
+//! Most commands work [directly on the packed bytes](crate::map). Those that name many members or
 //! combine sets decode a [`Set`].
 
+mod map;
 mod packed;
 #[cfg(test)]
 mod tests;
-
-use aryavarth::UnixMillis;
 
 pub use self::packed::{Member, Members};
 use super::elements::{
@@ -23,7 +22,7 @@ use super::integer::{self, IntegerText};
 use super::packing::write_varint;
 use super::rdb::Object;
 use super::table::{InsertionOrderedMap, TextSpan};
-use super::types::{Collection, NamedCollection, RedisConvertible, ValueType};
+use super::types::{Collection, RedisConvertible, ValueType};
 use super::validity::{self, ValueValidationError};
 use crate::elements::{CompactEncoding, CompactState, MAX_LISTPACK_TEXT};
 
@@ -136,16 +135,6 @@ impl Set {
         self.strings.remove(row);
         true
     }
-
-    /// Removes the members at the given positions in [`iter`](Set::iter) order. `positions` must be
-    /// ascending.
-    pub fn remove_at(&mut self, positions: &[usize]) {
-        let mut all = 0..self.len();
-        let mut is_kept =
-            || all.next().is_none_or(|position| positions.binary_search(&position).is_err());
-        self.integers.retain(|_| is_kept());
-        self.strings.retain(|()| is_kept());
-    }
 }
 
 impl Collection for Set {
@@ -216,34 +205,6 @@ impl Collection for Set {
             strings.push(member, ());
         }
         Some(Set { encoding: Encoding::Hashtable, strings, ..Set::default() })
-    }
-}
-
-impl NamedCollection for Set {
-    type Content = [u8; 0];
-
-    fn content(_: &[u8]) -> Option<[u8; 0]> {
-        Some([])
-    }
-
-    fn find_packed<R>(
-        packed: &[u8],
-        name: &[u8],
-        _: UnixMillis,
-        take: impl FnOnce(Option<&[u8]>) -> R,
-    ) -> R {
-        take(Members::from_packed(packed).contains(name).then_some(b"".as_slice()))
-    }
-
-    fn remove_named(&mut self, names: &[&[u8]]) -> usize {
-        names.iter().filter(|name| self.remove(name)).count()
-    }
-
-    fn replace(&mut self, names: &[&[u8]], new: &Set) {
-        // Leave the retained members untouched so that they keep their order.
-        let mut kept = new.clone();
-        names.iter().filter(|name| !kept.contains(name)).for_each(|name| _ = self.remove(name));
-        new.iter().for_each(|member| _ = self.add(member.as_bytes()));
     }
 }
 

@@ -1,15 +1,10 @@
 //! Reads the members of a packed set without decoding all of them.
 
-use super::{Encoding, IntegerText, Set};
+use super::{Encoding, IntegerText};
 use crate::integer;
 use crate::packing::{
-    read_bytes, read_length, read_varint, write_varint, zigzag_decode, zigzag_encode,
+    is_same_name, read_bytes, read_length, read_varint, write_varint, zigzag_decode, zigzag_encode,
 };
-use crate::types::Collection;
-
-/// Up to this many members are looked up by scanning the packed bytes. For more, the set is decoded
-/// first.
-const MAX_LINEAR_LOOKUPS: usize = 8;
 
 /// A member of a set.
 #[derive(Clone, Copy, Debug)]
@@ -30,7 +25,6 @@ impl Member<'_> {
 /// An iterator over the members of a packed set.
 #[derive(Clone, Debug)]
 pub struct Members<'a> {
-    packed: &'a [u8],
     pub(super) encoding: Encoding,
     pub(super) rest: &'a [u8],
     /// Number of members that have not been read yet.
@@ -42,15 +36,16 @@ pub struct Members<'a> {
 impl<'a> Members<'a> {
     /// Creates an iterator over a packed set. Malformed input yields no members.
     pub fn from_packed(packed: &'a [u8]) -> Members<'a> {
-        let none = Members { packed, encoding: Encoding::Intset, rest: &[], left: 0, last: None };
+        let none = Members { encoding: Encoding::Intset, rest: &[], left: 0, last: None };
         Members::try_from_packed(packed).unwrap_or(none)
     }
 
+    #[inline]
     pub(super) fn try_from_packed(packed: &'a [u8]) -> Option<Members<'a>> {
         let (form, mut rest) = packed.split_first()?;
         let encoding = Encoding::of(*form)?;
         let left = read_length(&mut rest)?;
-        Some(Members { packed, encoding, rest, left, last: None })
+        Some(Members { encoding, rest, left, last: None })
     }
 
     /// Returns the number of remaining members.
@@ -76,20 +71,7 @@ impl<'a> Members<'a> {
                 next.take_while(|other| *other <= number).last() == Some(number)
             });
         }
-        std::iter::from_fn(|| members.next_text()).any(|other| other == member)
-    }
-
-    /// Tests each of `members` for membership and passes the result to `show`.
-    pub fn check_memberships<'m>(
-        &self,
-        members: impl ExactSizeIterator<Item = &'m [u8]>,
-        mut show: impl FnMut(bool),
-    ) {
-        if members.len() <= MAX_LINEAR_LOOKUPS {
-            return members.for_each(|member| show(self.contains(member)));
-        }
-        let mut set = Set::decode(self.packed).unwrap_or_default();
-        members.for_each(|member| show(set.contains(member)));
+        std::iter::from_fn(|| members.next_text()).any(|other| is_same_name(other, member))
     }
 
     /// Reads the next member of an intset.
@@ -129,10 +111,13 @@ impl<'a> Iterator for Members<'a> {
 
 /// Delta-encodes a sorted list of integers.
 pub(super) fn write_integers(into: &mut Vec<u8>, numbers: &[i64]) {
-    if let Some(first) = numbers.first() {
-        write_varint(into, zigzag_encode(*first));
+    let mut previous = None;
+    for &number in numbers {
+        write_varint(into, encode_delta(previous.replace(number), number));
     }
-    for pair in numbers.windows(2) {
-        write_varint(into, pair[1].wrapping_sub(pair[0]).cast_unsigned());
-    }
+}
+
+/// Returns the varint that represents `number` in an intset, given the preceding member.
+pub(super) fn encode_delta(previous: Option<i64>, number: i64) -> u64 {
+    previous.map_or(zigzag_encode(number), |it| number.wrapping_sub(it).cast_unsigned())
 }

@@ -69,18 +69,6 @@ fn encodings_are_those_of_redis() {
 }
 
 #[test]
-fn members_are_removed_by_position() {
-    for (mut set, left) in
-        [(set(&["1", "2", "3", "4"]), ["2", "4"]), (set(&["a", "b", "c", "d"]), ["b", "d"])]
-    {
-        set.remove_at(&[0, 2]);
-        assert_eq!(texts(&set), left);
-        set.remove_at(&[0, 1]);
-        assert!(set.is_empty());
-    }
-}
-
-#[test]
 fn malformed_bytes_are_refused() {
     for set in [set(&["name", "other"]), set(&["-1000", "5", "70000"])] {
         let packed = encoded(&set);

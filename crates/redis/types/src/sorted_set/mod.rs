@@ -4,30 +4,25 @@
 //!  form 1 byte │ count │ score f64 │ length │ member │ score f64 │ length │ member │ …
 //! ```
 //!
-//! Commands that read only a few members use [`Entries`] on the packed bytes, and all others decode
-//! a [`SortedSet`]. Finding a member by name requires a full scan, so methods that take several
-//! members look them all up in one pass. This keeps a command with many members at O(n log n).
+//! Commands search and edit [the packed bytes](crate::map). A [`SortedSet`] is a fully decoded
+//! value, such as the result of `ZUNION` or a set that is being converted to another format.
 
 pub mod combine;
 pub mod interval;
+mod map;
 mod packed;
 
 #[cfg(test)]
 mod tests;
 
-use std::collections::HashMap;
-use std::ops::Range;
-
-use aryavarth::UnixMillis;
-
-use self::interval::Interval;
-pub use self::packed::Entries;
+pub use self::map::{ScoreTable, remove_packed_range};
+pub use self::packed::{Entries, write_entry, write_header};
 use super::elements::{
     self, CollectionPart, Element, ElementSink, ElementSplitStatus, MAX_ELEMENT_NAME_LENGTH,
     encode_score_suffix, pack_score,
 };
 use super::rdb::Object;
-use super::types::{Collection, NamedCollection, RedisConvertible, ValueType};
+use super::types::{Collection, RedisConvertible, ValueType};
 use super::validity::{self, ValueValidationError};
 use crate::elements::{CompactEncoding, CompactState, MAX_LISTPACK_TEXT};
 
@@ -74,6 +69,17 @@ pub enum PresenceCondition {
     Present,
 }
 
+impl PresenceCondition {
+    /// Returns whether the condition holds for a member that does or does not exist.
+    pub fn admits(self, exists: bool) -> bool {
+        match self {
+            PresenceCondition::Any => true,
+            PresenceCondition::Absent => !exists,
+            PresenceCondition::Present => exists,
+        }
+    }
+}
+
 /// The `GT` or `LT` option of `ZADD`, which restricts how an existing member's score may change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum ScoreComparison {
@@ -111,12 +117,7 @@ impl ZaddCondition {
     }
 
     fn admits(self, old: Option<f64>, new: f64) -> bool {
-        let is_present = match self.presence {
-            PresenceCondition::Any => true,
-            PresenceCondition::Absent => old.is_none(),
-            PresenceCondition::Present => old.is_some(),
-        };
-        is_present
+        self.presence.admits(old.is_some())
             && old.is_none_or(|old| match self.comparison {
                 ScoreComparison::Any => true,
                 ScoreComparison::Greater => new > old,
@@ -155,41 +156,7 @@ impl SortedSet {
 
     /// Iterates over all members and their scores in ascending order.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (&[u8], f64)> + ExactSizeIterator {
-        self.slice(0..self.len())
-    }
-
-    /// Iterates over the members and scores in a range of ranks, which must be in bounds.
-    pub fn slice(
-        &self,
-        places: Range<usize>,
-    ) -> impl DoubleEndedIterator<Item = (&[u8], f64)> + ExactSizeIterator {
-        self.entries[places].iter().map(move |entry| (entry.member(&self.bytes), entry.score))
-    }
-
-    /// Returns the score of the member at rank `place`, which must be in bounds.
-    pub fn score_at(&self, place: usize) -> f64 {
-        self.entries[place].score
-    }
-
-    /// Returns the rank of each of `members`, or `None` for any that is absent.
-    pub fn find_ranks(&self, members: &[&[u8]]) -> Vec<Option<usize>> {
-        let mut order: Vec<usize> = (0..members.len()).collect();
-        order.sort_unstable_by_key(|index| members[*index]);
-        let mut places = vec![None; members.len()];
-        for (place, entry) in self.entries.iter().enumerate() {
-            let member = entry.member(&self.bytes);
-            let first = order.partition_point(|index| members[*index] < member);
-            for index in order[first..].iter().take_while(|index| members[**index] == member) {
-                places[*index] = Some(place);
-            }
-        }
-        places
-    }
-
-    /// Returns the score of each of `members`, or `None` for any that is absent.
-    pub fn scores(&self, members: &[&[u8]]) -> Vec<Option<f64>> {
-        let places = self.find_ranks(members).into_iter();
-        places.map(|place| place.map(|place| self.score_at(place))).collect()
+        self.entries.iter().map(|entry| (entry.member(&self.bytes), entry.score))
     }
 
     /// Returns the score of `member`, if it is present.
@@ -197,95 +164,12 @@ impl SortedSet {
         self.iter().find(|(other, _)| *other == member).map(|(_, score)| score)
     }
 
-    /// Returns the range of ranks whose scores fall within `interval`.
-    pub fn rank_range_by_score(&self, interval: &Interval<f64>) -> Range<usize> {
-        let start = self.entries.partition_point(|entry| interval.starts_after(&entry.score));
-        let end = self.entries.partition_point(|entry| !interval.ends_before(&entry.score));
-        start..end.max(start)
-    }
-
-    /// Returns the range of ranks whose members fall within a lexicographic `interval`. As in
-    /// Redis, the result is unspecified unless all members have the same score.
-    pub fn rank_range_by_lex(&self, interval: &Interval<&[u8]>) -> Range<usize> {
-        let mut members = self.iter().map(|(member, _)| member);
-        let start =
-            members.position(|member| !interval.starts_after(&member)).unwrap_or(self.len());
-        let rest = self.slice(start..self.len());
-        start..start + rest.take_while(|(member, _)| !interval.ends_before(member)).count()
-    }
-
-    /// Adds or updates each member in turn, skipping those that `condition` rejects.
-    pub fn add(&mut self, pairs: &[(&[u8], f64)], condition: ZaddCondition) -> ScoreChangeCounts {
-        let members: Vec<&[u8]> = pairs.iter().map(|(member, _)| *member).collect();
-        let places = self.find_ranks(&members);
-        let mut new: HashMap<&[u8], usize> = HashMap::new();
-        let mut changes = ScoreChangeCounts::default();
-        for ((member, score), place) in pairs.iter().copied().zip(places) {
-            let score = without_sign_of_zero(score);
-            let place = place.or_else(|| new.get(member).copied());
-            let old = place.map(|place| self.entries[place].score);
-            if !condition.would_change(old, score) {
-                continue;
-            }
-            if let Some(place) = place {
-                self.entries[place].score = score;
-                changes.updated += 1;
-            } else {
-                // Track new members to detect duplicates, which is unnecessary when there is only
-                // one pair.
-                if pairs.len() > 1 {
-                    new.insert(member, self.len());
-                }
-                self.push(member, score);
-                changes.added += 1;
-            }
-        }
-        if changes.total() > 0 {
-            self.sort();
-        }
-        changes
-    }
-
-    /// Adds `by` to a member's score, treating a new member's score as 0. Returns the new score, or
-    /// `None` if `condition` rejects the update.
-    ///
-    /// # Errors
-    /// Returns [`NotANumber`] and leaves the set unchanged if the sum is NaN.
-    pub fn increment(
-        &mut self,
-        member: &[u8],
-        by: f64,
-        condition: ZaddCondition,
-    ) -> Result<Option<(f64, ScoreChangeCounts)>, NotANumber> {
-        let Some(score) = condition.increment(self.score(member), by)? else { return Ok(None) };
-        Ok(Some((score, self.add(&[(member, score)], ZaddCondition::default()))))
-    }
-
-    /// Removes the given members and returns how many were present.
-    pub fn remove(&mut self, members: &[&[u8]]) -> usize {
-        let mut places: Vec<usize> = self.find_ranks(members).into_iter().flatten().collect();
-        places.sort_unstable();
-        places.dedup();
-        let mut place = 0;
-        let mut removed = places.iter().peekable();
-        self.entries.retain(|_| {
-            let is_removed = removed.next_if(|removed| **removed == place).is_some();
-            place += 1;
-            !is_removed
-        });
-        places.len()
-    }
-
-    /// Removes the members in a range of ranks, which must be in bounds.
-    pub fn remove_rank_range(&mut self, places: Range<usize>) {
-        self.entries.drain(places);
-    }
-
-    fn push(&mut self, member: &[u8], score: f64) {
+    /// Appends a member without sorting, so the caller must supply members in ascending order.
+    pub fn push(&mut self, member: &[u8], score: f64) {
         let score = without_sign_of_zero(score);
         self.entries.push(Entry { score, start: self.bytes.len(), length: member.len() });
         self.bytes.extend_from_slice(member);
-        self.is_skiplist |= self.len() > MAX_LISTPACK_MEMBERS || member.len() > MAX_LISTPACK_TEXT;
+        self.is_skiplist |= needs_skiplist(self.len(), member);
     }
 
     /// Re-sorts the entries, which is fast when they are already nearly sorted.
@@ -296,6 +180,12 @@ impl SortedSet {
             scores.then_with(|| one.member(bytes).cmp(other.member(bytes)))
         });
     }
+}
+
+/// Returns whether Redis converts a listpack to a skip list when adding `member` gives it `count`
+/// members.
+fn needs_skiplist(count: usize, member: &[u8]) -> bool {
+    count > MAX_LISTPACK_MEMBERS || member.len() > MAX_LISTPACK_TEXT
 }
 
 fn without_sign_of_zero(score: f64) -> f64 {
@@ -330,8 +220,8 @@ impl Collection for SortedSet {
     }
 
     fn encode(&self, into: &mut Vec<u8>) {
-        packed::write_header(into, !self.is_skiplist, self.len());
-        self.iter().for_each(|(member, score)| packed::write_entry(into, member, score));
+        write_header(into, !self.is_skiplist, self.len());
+        self.iter().for_each(|(member, score)| write_entry(into, member, score));
     }
 
     fn is_empty(&self) -> bool {
@@ -368,36 +258,6 @@ impl Collection for SortedSet {
     }
 }
 
-impl NamedCollection for SortedSet {
-    type Content = [u8; 8];
-
-    const BY_CONTENT: Option<CollectionPart> = Some(CollectionPart::Scores);
-
-    fn content(value: &[u8]) -> Option<[u8; 8]> {
-        value.try_into().ok()
-    }
-
-    fn find_packed<R>(
-        packed: &[u8],
-        name: &[u8],
-        _: UnixMillis,
-        take: impl FnOnce(Option<&[u8]>) -> R,
-    ) -> R {
-        let score = Entries::from_packed(packed).score(name).map(pack_score);
-        take(score.as_ref().map(<[u8; 8]>::as_slice))
-    }
-
-    fn remove_named(&mut self, names: &[&[u8]]) -> usize {
-        self.remove(names)
-    }
-
-    fn replace(&mut self, names: &[&[u8]], new: &SortedSet) {
-        self.remove(names);
-        let pairs: Vec<(&[u8], f64)> = new.iter().collect();
-        self.add(&pairs, ZaddCondition::default());
-    }
-}
-
 impl RedisConvertible for SortedSet {
     fn encoding(&self) -> &'static str {
         if self.is_skiplist { "skiplist" } else { "listpack" }
@@ -409,11 +269,7 @@ impl RedisConvertible for SortedSet {
 
     fn from_object(object: Object) -> Option<SortedSet> {
         let Object::SortedSet(entries) = object else { return None };
-        let pairs: Vec<(&[u8], f64)> =
-            entries.iter().map(|(member, score)| (member.as_slice(), *score)).collect();
-        let mut set = SortedSet::default();
-        set.add(&pairs, ZaddCondition::default());
-        Some(set)
+        Some(entries.iter().map(|(member, score)| (member.as_slice(), *score)).collect())
     }
 
     fn admit(self) -> Result<SortedSet, ValueValidationError> {

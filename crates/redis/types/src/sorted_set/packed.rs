@@ -1,6 +1,14 @@
 //! Reads the entries of a packed sorted set without decoding all of them.
 
-use crate::packing::{read_bytes, read_length, write_varint};
+use std::ops::Range;
+
+use super::interval::Interval;
+use crate::packing::{is_same_name, read_bytes, read_length, write_varint};
+
+/// The format byte of a sorted set that Redis would store as a listpack.
+pub(super) const LISTPACK: u8 = 0;
+/// The format byte of a sorted set that Redis would store as a skip list.
+pub(super) const SKIPLIST: u8 = 1;
 
 /// An iterator over the members and scores of a packed sorted set, in ascending order.
 #[derive(Clone, Debug)]
@@ -17,10 +25,11 @@ impl<'a> Entries<'a> {
         Entries::try_from_packed(packed).unwrap_or(Entries { is_compact: true, left: 0, rest: &[] })
     }
 
+    #[inline]
     pub(super) fn try_from_packed(packed: &'a [u8]) -> Option<Entries<'a>> {
         let (form, mut rest) = packed.split_first()?;
         let left = read_length(&mut rest)?;
-        (*form <= 1).then_some(Entries { is_compact: *form == 0, left, rest })
+        (*form <= SKIPLIST).then_some(Entries { is_compact: *form == LISTPACK, left, rest })
     }
 
     /// Returns the number of remaining entries.
@@ -40,7 +49,19 @@ impl<'a> Entries<'a> {
 
     /// Scans for `member` and returns its score.
     pub fn score(&self, member: &[u8]) -> Option<f64> {
-        self.clone().find(|(other, _)| *other == member).map(|(_, score)| score)
+        self.clone().find(|(other, _)| is_same_name(other, member)).map(|(_, score)| score)
+    }
+
+    /// Returns the ranks of the first run of entries whose `key` (the score or the name) is within
+    /// `interval`.
+    pub fn ranks_within<T: PartialOrd>(
+        self,
+        interval: &Interval<T>,
+        key: impl Fn((&'a [u8], f64)) -> T,
+    ) -> Range<usize> {
+        let mut keys = self.map(key).peekable();
+        let start = std::iter::from_fn(|| keys.next_if(|key| interval.starts_after(key))).count();
+        start..start + keys.take_while(|key| !interval.ends_before(key)).count()
     }
 }
 
@@ -59,12 +80,13 @@ impl<'a> Iterator for Entries<'a> {
 }
 
 /// Writes the encoding byte and entry count that start a packed sorted set.
-pub(super) fn write_header(into: &mut Vec<u8>, is_compact: bool, count: usize) {
-    into.push(u8::from(!is_compact));
+pub fn write_header(into: &mut Vec<u8>, is_compact: bool, count: usize) {
+    into.push(if is_compact { LISTPACK } else { SKIPLIST });
     write_varint(into, count as u64);
 }
 
-pub(super) fn write_entry(into: &mut Vec<u8>, member: &[u8], score: f64) {
+/// Appends a member to a packed sorted set. Members must be written in ascending order.
+pub fn write_entry(into: &mut Vec<u8>, member: &[u8], score: f64) {
     into.extend_from_slice(&score.to_le_bytes());
     write_varint(into, member.len() as u64);
     into.extend_from_slice(member);

@@ -1,14 +1,24 @@
 //! Tests sorted sets with fixed examples and with random operations checked against a map.
 
+use std::collections::HashMap;
+
 use proptest::prelude::*;
 
+use super::interval::Interval;
 use super::*;
+use crate::map::{NamedCollection, PackedCollection};
 
 const UNCONDITIONAL: ZaddCondition =
     ZaddCondition { presence: PresenceCondition::Any, comparison: ScoreComparison::Any };
 
 fn set(pairs: &[(&str, f64)]) -> SortedSet {
     pairs.iter().map(|(member, score)| (member.as_bytes(), *score)).collect()
+}
+
+fn packed(pairs: &[(&str, f64)]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    set(pairs).encode(&mut bytes);
+    bytes
 }
 
 fn members(set: &SortedSet) -> Vec<String> {
@@ -19,67 +29,47 @@ fn members(set: &SortedSet) -> Vec<String> {
 fn scores_order_members_and_members_break_ties() {
     let set = set(&[("b", 1.0), ("z", -1.0), ("a", 1.0), ("", f64::INFINITY)]);
     assert_eq!(members(&set), ["z", "a", "b", ""]);
-    assert_eq!(set.find_ranks(&[b"b", b"x", b"z", b"b"]), [Some(2), None, Some(0), Some(2)]);
 }
 
 #[test]
 fn zero_has_no_sign() {
-    let mut set = set(&[("b", 0.0), ("a", -0.0)]);
+    let set = set(&[("b", 0.0), ("a", -0.0)]);
     assert_eq!(members(&set), ["a", "b"]);
-    assert_eq!(set.add(&[(b"b", -0.0)], UNCONDITIONAL), ScoreChangeCounts::default());
+    assert!(!UNCONDITIONAL.would_change(Some(0.0), -0.0));
     assert!(set.iter().all(|(_, score)| score.is_sign_positive()));
 }
 
 #[test]
 fn conditions() {
-    let mut set = set(&[("a", 5.0)]);
-    let mut add = |presence, comparison, score| {
-        let changes = set.add(&[(b"a", score)], ZaddCondition { presence, comparison });
-        (changes.total(), set.score(b"a"))
-    };
-    assert_eq!(add(PresenceCondition::Absent, ScoreComparison::Any, 6.0), (0, Some(5.0)));
-    assert_eq!(add(PresenceCondition::Present, ScoreComparison::Any, 6.0), (1, Some(6.0)));
-    assert_eq!(add(PresenceCondition::Any, ScoreComparison::Greater, 5.0), (0, Some(6.0)));
-    assert_eq!(add(PresenceCondition::Any, ScoreComparison::Less, 5.0), (1, Some(5.0)));
-    assert_eq!(add(PresenceCondition::Any, ScoreComparison::Any, 5.0), (0, Some(5.0)));
-    let present =
-        ZaddCondition { presence: PresenceCondition::Present, comparison: ScoreComparison::Any };
-    assert_eq!(set.add(&[(b"b", 1.0)], present), ScoreChangeCounts::default());
-    let greater =
-        ZaddCondition { presence: PresenceCondition::Any, comparison: ScoreComparison::Greater };
-    assert_eq!(set.add(&[(b"b", 1.0)], greater), ScoreChangeCounts { added: 1, updated: 0 });
-}
-
-#[test]
-fn a_new_member_that_is_given_twice_is_added_once() {
-    let mut set = SortedSet::default();
-    let changes = set.add(&[(b"a", 1.0), (b"a", 2.0), (b"a", 2.0)], UNCONDITIONAL);
-    assert_eq!(changes, ScoreChangeCounts { added: 1, updated: 1 });
-    assert_eq!(set.iter().collect::<Vec<_>>(), [(&b"a"[..], 2.0)]);
+    for (presence, comparison, old, new, changes) in [
+        (PresenceCondition::Absent, ScoreComparison::Any, Some(5.0), 6.0, false),
+        (PresenceCondition::Present, ScoreComparison::Any, Some(5.0), 6.0, true),
+        (PresenceCondition::Any, ScoreComparison::Greater, Some(6.0), 5.0, false),
+        (PresenceCondition::Any, ScoreComparison::Less, Some(6.0), 5.0, true),
+        (PresenceCondition::Any, ScoreComparison::Any, Some(5.0), 5.0, false),
+        (PresenceCondition::Present, ScoreComparison::Any, None, 1.0, false),
+        (PresenceCondition::Any, ScoreComparison::Greater, None, 1.0, true),
+    ] {
+        assert_eq!(ZaddCondition { presence, comparison }.would_change(old, new), changes);
+    }
 }
 
 #[test]
 fn increments() {
-    let mut set = set(&[("a", f64::INFINITY)]);
-    let absent =
-        ZaddCondition { presence: PresenceCondition::Absent, comparison: ScoreComparison::Any };
-    assert_eq!(set.increment(b"a", f64::NEG_INFINITY, UNCONDITIONAL), Err(NotANumber));
-    assert_eq!(set.increment(b"a", f64::NEG_INFINITY, absent), Ok(None));
-    assert_eq!(set.score(b"a"), Some(f64::INFINITY));
-    let added = ScoreChangeCounts { added: 1, updated: 0 };
-    assert_eq!(set.increment(b"b", 2.5, UNCONDITIONAL), Ok(Some((2.5, added))));
-    assert_eq!(
-        set.increment(b"b", 0.0, UNCONDITIONAL),
-        Ok(Some((2.5, ScoreChangeCounts::default())))
-    );
+    let absent = ZaddCondition { presence: PresenceCondition::Absent, ..UNCONDITIONAL };
+    assert_eq!(UNCONDITIONAL.increment(Some(f64::INFINITY), f64::NEG_INFINITY), Err(NotANumber));
+    assert_eq!(absent.increment(Some(f64::INFINITY), f64::NEG_INFINITY), Ok(None));
+    assert_eq!(UNCONDITIONAL.increment(None, 2.5), Ok(Some(2.5)));
+    assert_eq!(UNCONDITIONAL.increment(Some(2.5), 0.0), Ok(Some(2.5)));
 }
 
 #[test]
-fn places() {
-    let set = set(&[("a", 0.0), ("b", 1.0), ("c", 1.0), ("d", 2.0)]);
+fn score_intervals_map_to_ranks() {
+    let set = packed(&[("a", 0.0), ("b", 1.0), ("c", 1.0), ("d", 2.0)]);
     let scores = |min: &str, max: &str| {
-        set.rank_range_by_score(
+        Entries::from_packed(&set).ranks_within(
             &Interval::parse_score_range(min.as_bytes(), max.as_bytes()).unwrap(),
+            |(_, score)| score,
         )
     };
     assert_eq!(scores("1", "1"), 1..3);
@@ -91,9 +81,10 @@ fn places() {
 
 #[test]
 fn member_intervals_map_to_ranks() {
-    let set = set(&[("a", 0.0), ("b", 0.0), ("c", 0.0)]);
+    let set = packed(&[("a", 0.0), ("b", 0.0), ("c", 0.0)]);
     let found = |min: &'static [u8], max: &'static [u8]| {
-        set.rank_range_by_lex(&Interval::parse_lex_range(min, max).unwrap())
+        Entries::from_packed(&set)
+            .ranks_within(&Interval::parse_lex_range(min, max).unwrap(), |(member, _)| member)
     };
     assert_eq!(found(b"-", b"+"), 0..3);
     assert_eq!(found(b"(a", b"[b"), 1..2);
@@ -122,10 +113,8 @@ fn encodings_are_those_of_redis() {
     let pairs: Vec<(&str, f64)> = names.iter().map(|name| (name.as_str(), 0.0)).collect();
     assert_eq!(set(&pairs[1..]).encoding(), "listpack");
     assert_eq!(set(&pairs).encoding(), "skiplist");
-    let mut shrunk = set(&pairs);
-    shrunk.remove(&[b"0"]);
-    let mut bytes = Vec::new();
-    shrunk.encode(&mut bytes);
+    let mut bytes = packed(&pairs);
+    remove_packed_range(&mut bytes, 1..5).unwrap();
     assert_eq!(SortedSet::decode(&bytes).map(|set| set.encoding()), Some("skiplist"));
 }
 
@@ -142,55 +131,25 @@ fn exchanged_sets_have_each_member_once() {
     assert_eq!(restored(&[("a", f64::NAN)]), Err(ValueValidationError::NotANumber));
 }
 
-#[derive(Clone, Debug)]
-enum Step {
-    Add(Vec<(u8, i8)>),
-    Remove(Vec<u8>),
-    Reload,
-}
-
-fn steps() -> impl Strategy<Value = Vec<Step>> {
-    let member = 0u8..20;
-    let step = prop_oneof![
-        4 => prop::collection::vec((member.clone(), any::<i8>()), 1..9).prop_map(Step::Add),
-        2 => prop::collection::vec(member, 1..5).prop_map(Step::Remove),
-        1 => Just(Step::Reload),
-    ];
-    prop::collection::vec(step, 1..40)
-}
-
 proptest! {
     #[test]
-    fn a_sorted_set_behaves_like_a_sorted_map(steps in steps()) {
-        let mut set = SortedSet::default();
+    fn a_sorted_set_behaves_like_a_sorted_map(
+        steps in prop::collection::vec((0u8..20, any::<Option<i8>>()), 1..100)
+    ) {
+        let mut bytes = SortedSet::EMPTY.to_vec();
         let mut model = HashMap::new();
-        for step in steps {
-            match step {
-                Step::Add(pairs) => {
-                    let names: Vec<([u8; 1], f64)> =
-                        pairs.iter().map(|(name, score)| ([*name], f64::from(*score))).collect();
-                    let pairs: Vec<(&[u8], f64)> =
-                        names.iter().map(|(name, score)| (&name[..], *score)).collect();
-                    let before = model.len();
-                    model.extend(names.iter().map(|(name, score)| (name.to_vec(), *score)));
-                    prop_assert_eq!(set.add(&pairs, UNCONDITIONAL).added, model.len() - before);
-                }
-                Step::Remove(names) => {
-                    let names: Vec<[u8; 1]> = names.into_iter().map(|name| [name]).collect();
-                    let members: Vec<&[u8]> = names.iter().map(|name| &name[..]).collect();
-                    let before = model.len();
-                    model.retain(|name: &Vec<u8>, _| !members.contains(&&name[..]));
-                    prop_assert_eq!(set.remove(&members), before - model.len());
-                }
-                Step::Reload => {
-                    let mut bytes = Vec::new();
-                    set.encode(&mut bytes);
-                    set = SortedSet::decode(&bytes).unwrap();
-                }
-            }
+        for (name, score) in steps {
+            let score = score.map(f64::from);
+            let old = match score {
+                Some(score) => model.insert([name], score),
+                None => model.remove(&[name]),
+            };
+            let existed = SortedSet::packed_update(&mut bytes, &[name], score);
+            prop_assert_eq!(existed, Some(old.is_some()));
             let mut expected: Vec<(f64, &[u8])> =
                 model.iter().map(|(name, score)| (*score, &name[..])).collect();
             expected.sort_by(|one, other| one.partial_cmp(other).unwrap());
+            let set = SortedSet::decode(&bytes).unwrap();
             let found: Vec<(f64, &[u8])> = set.iter().map(|(name, score)| (score, name)).collect();
             prop_assert_eq!(found, expected);
         }

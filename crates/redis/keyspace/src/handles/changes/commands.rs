@@ -151,7 +151,7 @@ impl ChangeDescription<'_> {
 
     // --- lists ---
 
-    pub fn push(&mut self, end: ListEnd, items: &[&[u8]]) {
+    pub fn push(&mut self, end: ListEnd, items: &[impl AsRef<[u8]>]) {
         self.add_with_arguments(
             self.begin_command(if end == ListEnd::Left { "LPUSH" } else { "RPUSH" }),
             items,

@@ -1,13 +1,15 @@
-//! Searches a list for items equal to a value, as `LPOS` does.
+//! Searches a list for items equal to a value, as `LPOS`, `LREM` and `LINSERT` do.
 
-use aryavarth_types::elements::CollectionPart;
-use aryavarth_types::list::{Items, ListEnd};
+use std::ops::ControlFlow;
+
+use aryavarth_types::list::{List, ListEnd};
+use aryavarth_types::packing::is_same_name;
 
 use crate::error::CommandError;
-use crate::handles::elements::Elements;
+use crate::handles::map::{ItemRef, MapView};
 
-/// Maximum number of items in the first read of a large list.
-const FIRST_READ: usize = 32;
+/// Number of items that a search reads at first, because matches tend to be near the starting end.
+const FIRST_READ: usize = 16;
 
 /// Options that select which matching list items a search returns.
 #[derive(Clone, Copy, Debug)]
@@ -22,49 +24,35 @@ pub struct ListSearch {
 }
 
 impl ListSearch {
-    /// Returns the indexes of the matching items in a small list.
-    pub(super) fn find(&self, items: &Items<'_>, wanted: &[u8]) -> Vec<usize> {
-        let compared = items.clone().iter_from(self.from).take(self.compared).enumerate();
-        let matching = compared.filter(|(_, item)| *item == wanted).map(|(distance, _)| distance);
-        let found = matching.skip(self.skipped).take(self.most);
-        found.map(|distance| self.index(distance, items.len())).collect()
+    /// Creates a search for the first `most` matches from the given end.
+    pub(super) fn first_matches(from: ListEnd, most: usize) -> ListSearch {
+        ListSearch { from, skipped: 0, most, compared: usize::MAX }
     }
 
-    /// Like [`find`](ListSearch::find), but for a large list. Stops reading once it has enough
-    /// matches.
-    pub(super) fn find_in_large_list(
+    /// Returns the result of `take` for each selected item that equals `wanted`.
+    pub(super) fn find<T>(
         &self,
-        list: &mut Elements<'_, '_, '_>,
+        list: &mut MapView<'_, '_, '_, List>,
         wanted: &[u8],
-    ) -> Result<Vec<usize>, CommandError> {
-        let length = list.len()? as usize;
-        let mut walk = list
-            .range_cursor(CollectionPart::Items, &[], None, self.from)
-            .with_size_hint(self.compared.min(FIRST_READ));
+        take: impl Fn(ItemRef<'_>) -> Result<T, CommandError>,
+    ) -> Result<Vec<T>, CommandError> {
+        let ranks = self.from.outermost_ranks(self.compared, list.len()?);
+        // Read a short range at once, because a second read would go far beyond its end.
+        let expected = if ranks.len() <= 2 * FIRST_READ { ranks.len() } else { FIRST_READ };
+        let mut matches = 0;
         let mut found = Vec::new();
-        let mut skipped = 0;
-        for distance in 0..self.compared.min(length) {
-            let Some(item) = walk.next_buffered(list)? else { break };
-            if item.value() != wanted {
-                continue;
+        list.range(ranks, self.from, expected, |item| {
+            if is_same_name(item.value, wanted) {
+                matches += 1;
+                if matches > self.skipped {
+                    found.push(take(item)?);
+                }
+                if found.len() >= self.most {
+                    return Ok(ControlFlow::Break(()));
+                }
             }
-            if skipped < self.skipped {
-                skipped += 1;
-                continue;
-            }
-            found.push(self.index(distance, length));
-            if found.len() == self.most {
-                break;
-            }
-        }
+            Ok(ControlFlow::Continue(()))
+        })?;
         Ok(found)
-    }
-
-    /// Converts a distance from the end where the search started into a list index.
-    fn index(&self, distance: usize, length: usize) -> usize {
-        match self.from {
-            ListEnd::Left => distance,
-            ListEnd::Right => length - 1 - distance,
-        }
     }
 }

@@ -8,15 +8,15 @@
 //! ```
 
 use aryavarth_types::list::{List, ListEnd};
-use aryavarth_types::types::StoredCollection;
 
-use super::items::{self, FoundList};
-use super::large::LargeList;
-use super::{popped, pushed};
+use super::{popped, push_onto, pushed};
 use crate::Context;
 use crate::error::{CommandError, CommandResult};
 use crate::handles::changes::ChangeCommands;
-use crate::handles::collections::{CollectionLookup, MALFORMED};
+use crate::handles::map::{CollectionMap, ListItem};
+
+/// Maximum size of the length fields stored around a list item, in bytes.
+const ITEM_OVERHEAD: usize = 10;
 
 /// How many items a command moves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,30 +62,34 @@ impl ListTransfer {
         cx: &mut Context<'_, '_>,
         source: &[u8],
         target: &[u8],
-    ) -> Result<Vec<Vec<u8>>, CommandError> {
-        let found = cx.collections().find_decoded::<List>(source)?;
-        let length = length(cx, &found)?;
+    ) -> Result<Vec<ListItem>, CommandError> {
+        let mut list = CollectionMap::<List>::open(cx, source)?;
         let count = match self.amount {
-            TransferCount::Exactly(count) if count > length => 0,
-            TransferCount::Exactly(count) | TransferCount::UpTo(count) => count.min(length),
+            TransferCount::Exactly(count) if count > list.view(cx).len()? => 0,
+            TransferCount::Exactly(count) | TransferCount::UpTo(count) => count,
         };
-        if count == 0 {
-            return Ok(Vec::new());
+        let mut items = list.peek(cx, self.from, count)?;
+        if items.is_empty() {
+            return Ok(items);
         }
-        let mut items = items::peek_items(cx, &found, (self.from, count))?;
         // Popping from and pushing to the same side reverses the items, so reverse them beforehand
         // to keep their order.
         if self.order == TransferOrder::Kept && self.from == self.to {
             items.reverse();
         }
-        let pushes: Vec<&[u8]> = items.iter().map(Vec::as_slice).collect();
         if source == target {
-            ChangeCommands::partial_update(cx, source, |it| {
-                it.rotate((self.from, self.to), &pushes)
-            })
-            .record_writes(cx, |cx| self.rotate(cx, source, (found, length), &pushes))?;
+            self.rotate(cx, source, &mut list, &items)?;
         } else {
-            self.exchange(cx, (source, found), target, &pushes)?;
+            let mut other = CollectionMap::<List>::open(cx, target)?;
+            // Check both writes together, so that either both lists are written or neither is.
+            let added: usize = items.iter().map(|item| item.value.len() + ITEM_OVERHEAD).sum();
+            let sizes = [(target, other.unsaved_size().1 + added), list.unsaved_size()];
+            cx.batch_limits().check_writes(sizes.into_iter())?;
+            cx.write_atomically(|cx| {
+                push_onto(cx, &mut other, self.to, &items)?;
+                list.remove_items(cx, &items)?;
+                list.finish(cx, popped(self.from), |it| it.pop(self.from, items.len()))
+            })?;
         }
         if self.to == ListEnd::Left {
             items.reverse();
@@ -93,76 +97,34 @@ impl ListTransfer {
         Ok(items)
     }
 
-    /// Pushes `items` onto the target list and pops the same number from the source, atomically.
-    fn exchange(
-        self,
-        cx: &mut Context<'_, '_>,
-        (source, found): (&[u8], FoundList),
-        target: &[u8],
-        items: &[&[u8]],
-    ) -> CommandResult {
-        let other = cx.collections().find_decoded::<List>(target)?;
-        // Check both writes together, so that either both lists are written or neither is.
-        let lengths = [(target, size(&other, items)), (source, size(&found, &[]))];
-        cx.batch_limits().check_writes(lengths.into_iter())?;
-        cx.write_atomically(|cx| {
-            items::push(cx, target, other, self.to, items, pushed(self.to))?;
-            items::pop(cx, source, found, (self.from, items.len()), popped(self.from))
-        })?;
-        Ok(())
-    }
-
-    /// Moves items within a single list of `length` items.
+    /// Moves `items`, which are in the order in which they are pushed, within a single list.
     fn rotate(
         self,
         cx: &mut Context<'_, '_>,
         key: &[u8],
-        (found, length): (FoundList, usize),
-        items: &[&[u8]],
+        list: &mut CollectionMap<'_, List>,
+        items: &[ListItem],
     ) -> CommandResult {
         let ListTransfer { from, to, order, .. } = self;
-        match found {
-            CollectionLookup::Missing => return Ok(()),
-            CollectionLookup::Small(StoredCollection { mut value, expires_at }) => {
-                value.trim(from, items.len());
-                value.push(to, items.iter().copied());
-                cx.collections().store(key, &value, expires_at, pushed(to))?;
+        let mut values: Vec<&[u8]> = items.iter().map(AsRef::as_ref).collect();
+        // The description may have one command per item and exceed the memory budget, so it is
+        // built before anything is written.
+        let change = ChangeCommands::partial_update(cx, key, |it| it.rotate((from, to), &values));
+        change.record_writes(cx, |cx| {
+            if from == to && items.len() > 1 && order == TransferOrder::OneByOne {
+                values.reverse();
+                list.replace_items(cx, items, &values)?;
+            } else if from != to && items.len() < list.view(cx).len()? {
+                list.reserve(cx, 2 * items.len(), values.iter().map(|value| value.len()).sum())?;
+                // Push first, because only the push can be refused. It may change the ranks of the
+                // original items, so they have to be located again.
+                list.push(cx, to, items)?;
+                let originals = list.peek(cx, from, items.len())?;
+                list.remove_items(cx, &originals)?;
             }
-            CollectionLookup::Large(root) => {
-                let is_unchanged = match from == to {
-                    true => items.len() == 1 || order == TransferOrder::Kept,
-                    false => items.len() == length,
-                };
-                if !is_unchanged {
-                    let bytes = items.iter().map(|item| item.len()).sum::<usize>();
-                    cx.batch_limits().check_elements(2 * items.len() + 1, key.len() + bytes)?;
-                    LargeList::open(cx, root).rotate((from, to), items)?;
-                }
-                cx.publish_element_change(key, root.id, pushed(to));
-            }
-        }
-        cx.add_event(key, popped(from));
-        Ok(())
+            list.finish(cx, pushed(to), |it| it.abandon())?;
+            cx.add_event(key, popped(from));
+            Ok(())
+        })
     }
-}
-
-/// Returns the number of items in a list.
-fn length(cx: &mut Context<'_, '_>, found: &FoundList) -> Result<usize, CommandError> {
-    match found {
-        CollectionLookup::Missing => Ok(0),
-        CollectionLookup::Small(list) => Ok(list.value.count()),
-        CollectionLookup::Large(root) => match LargeList::open(cx, *root).len()? {
-            // A large list's items may be missing while a backup is being restored.
-            0 => Err(MALFORMED),
-            length => Ok(length),
-        },
-    }
-}
-
-/// Estimates the number of bytes written when `items` are added to a list.
-fn size(list: &FoundList, items: &[&[u8]]) -> usize {
-    /// Maximum size of the length fields stored around an item, in bytes.
-    const LENGTHS: usize = 10;
-    let before = if let CollectionLookup::Small(list) = list { list.value.stored_len() } else { 0 };
-    before + items.iter().map(|item| item.len() + LENGTHS).sum::<usize>()
 }

@@ -1,16 +1,11 @@
 //! Moves members to another sorted set.
 
-use std::collections::HashSet;
-use std::ops::Range;
-
 use aryavarth_settings::KeyEvents;
-use aryavarth_types::sorted_set::{PresenceCondition, SortedSet, ZaddCondition};
+use aryavarth_types::sorted_set::{PresenceCondition, SortedSet};
 
-use super::{MemberRange, ScoreEnd, ScoredMember, SortedSetHandle};
-use crate::error::{CommandError, CommandResult};
-use crate::handles::changes::ChangeCommands;
-use crate::handles::ranked::RankLookup;
-use crate::handles::selection::{ElementSelector, PartialCollection};
+use super::{MemberRange, ScoreEnd, ScoredMember, SortedSetHandle, names};
+use crate::error::CommandError;
+use crate::handles::map::CollectionMap;
 
 /// Selects the members to move to another sorted set.
 #[derive(Clone, Copy, Debug)]
@@ -32,122 +27,58 @@ impl SortedSetHandle<'_, '_, '_> {
         target: &[u8],
         members: MembersToMove<'_>,
     ) -> Result<Vec<ScoredMember>, CommandError> {
-        match members {
-            MembersToMove::From(end, count) => self
-                .move_rank_range(target, Some(end), |set| Ok(end.rank_range(count, set.count()?))),
-            MembersToMove::Between(span, count) => self.move_rank_range(target, None, |set| {
-                let places = span.rank_range(set)?;
-                Ok(places.start..places.end.min(places.start.saturating_add(count)))
-            }),
-            MembersToMove::Named(members, presence) => self.move_named(target, members, presence),
+        let cx = &mut *self.cx;
+        let named = if let MembersToMove::Named(names, _) = members { names.len() } else { 0 };
+        let mut from = CollectionMap::<SortedSet>::open_for_names(cx, self.key, named)?;
+        let mut moved = Vec::new();
+        if self.key == target || !from.exists() {
+            return Ok(moved);
         }
-    }
-
-    /// Moves the members in a rank range. If `end` is given, they are ordered and reported as a pop
-    /// from that end.
-    fn move_rank_range(
-        &mut self,
-        target: &[u8],
-        end: Option<ScoreEnd>,
-        places: impl Fn(&mut dyn RankLookup) -> Result<Range<usize>, CommandError>,
-    ) -> Result<Vec<ScoredMember>, CommandError> {
-        let is_same = self.key == target;
-        // If the source and target are the same key, select nothing and only check its type.
-        let places = |set: &mut dyn RankLookup| if is_same { Ok(0..0) } else { places(set) };
-        let (from, places) = self.cx.partial_collections().select_rank_range(self.key, places)?;
-        if is_same || from.is_missing() {
-            return Ok(Vec::new());
+        let (ranks, event) = match members {
+            MembersToMove::From(end, count) => {
+                (end.rank_range(count, from.view(cx).len()?), end.event())
+            }
+            MembersToMove::Between(span, count) => {
+                let ranks = span.rank_range(&mut from.view(cx))?;
+                (ranks.start..ranks.start + ranks.len().min(count), "zrem")
+            }
+            MembersToMove::Named(..) => (0..0, "zrem"),
+        };
+        // Open the target even if there are no members to move, so that its type is checked.
+        let mut to = CollectionMap::<SortedSet>::open_for_names(cx, target, named + ranks.len())?;
+        if let MembersToMove::Named(names, presence) = members {
+            for &member in names {
+                if let Some(score) = from.get(cx, member)?
+                    && presence.admits(to.get(cx, member)?.is_some())
+                {
+                    from.remove(cx, member)?;
+                    moved.push((member.to_vec(), score));
+                }
+            }
+        } else if !ranks.is_empty() {
+            from.remove_range(cx, ranks, Some(&mut moved))?;
         }
-        let selected = from.value.slice(places);
-        let mut moved: Vec<ScoredMember> =
-            selected.map(|(member, score)| (member.to_vec(), score)).collect();
-        if end == Some(ScoreEnd::Max) {
+        if moved.is_empty() {
+            return Ok(moved);
+        }
+        if let MembersToMove::From(ScoreEnd::Max, _) = members {
             moved.reverse();
         }
-        // Open the target even if there are no members to move, so that its type is checked.
-        let to = self
-            .cx
-            .partial_collections()
-            .select::<SortedSet>(target, ElementSelector::Named(&names(&moved)))?;
-        self.write_both(from, (target, to), &moved, end.map_or("zrem", ScoreEnd::event))?;
+
+        let scores = moved.iter().map(|(member, score)| (member.as_slice(), *score));
+        let mut changes_target = false;
+        for (member, score) in scores.clone() {
+            changes_target |= to.get(cx, member)? != Some(score);
+            to.put(cx, member, score)?;
+        }
+        cx.batch_limits().check_writes([from.unsaved_size(), to.unsaved_size()].into_iter())?;
+        cx.write_atomically(|cx| {
+            from.save(cx, (KeyEvents::SORTED_SET, event), |it| it.remove_scores(names(&moved)))?;
+            if changes_target {
+                to.save(cx, (KeyEvents::SORTED_SET, "zadd"), |it| it.set_scores(scores))?;
+            }
+            Ok(())
+        })?;
         Ok(moved)
     }
-
-    fn move_named(
-        &mut self,
-        target: &[u8],
-        members: &[&[u8]],
-        presence: PresenceCondition,
-    ) -> Result<Vec<ScoredMember>, CommandError> {
-        let from = self
-            .cx
-            .partial_collections()
-            .select::<SortedSet>(self.key, ElementSelector::Named(members))?;
-        if self.key == target || from.is_missing() {
-            return Ok(Vec::new());
-        }
-        let to = self
-            .cx
-            .partial_collections()
-            .select::<SortedSet>(target, ElementSelector::Named(members))?;
-        let mut moved = Vec::new();
-        let mut moved_places = HashSet::new();
-        let places = from.value.find_ranks(members).into_iter().zip(to.value.find_ranks(members));
-        for (member, (place, place_in_target)) in members.iter().zip(places) {
-            let is_admitted = match presence {
-                PresenceCondition::Any => true,
-                PresenceCondition::Absent => place_in_target.is_none(),
-                PresenceCondition::Present => place_in_target.is_some(),
-            };
-            // Skip duplicates, because the request may name a member more than once.
-            if let Some(place) = place
-                && is_admitted
-                && moved_places.insert(place)
-            {
-                moved.push((member.to_vec(), from.value.score_at(place)));
-            }
-        }
-        self.write_both(from, (target, to), &moved, "zrem")?;
-        Ok(moved)
-    }
-
-    /// Atomically removes `moved` from this set and adds those members to the target. `event` is
-    /// the keyspace event for this set.
-    fn write_both(
-        &mut self,
-        mut from: PartialCollection<SortedSet>,
-        (target, mut to): (&[u8], PartialCollection<SortedSet>),
-        moved: &[ScoredMember],
-        event: &'static str,
-    ) -> CommandResult {
-        if moved.is_empty() {
-            return Ok(());
-        }
-        from.value.remove(&names(moved));
-        let members: Vec<(&[u8], f64)> =
-            moved.iter().map(|(member, score)| (member.as_slice(), *score)).collect();
-        let changes = to.value.add(&members, ZaddCondition::default());
-        let lengths = [(self.key, from.pending_write_bytes()), (target, to.pending_write_bytes())];
-        self.cx.batch_limits().check_writes(lengths.into_iter())?;
-        self.cx.write_atomically(|cx| {
-            let change =
-                ChangeCommands::partial_update(cx, self.key, |it| it.remove_scores(names(moved)));
-            cx.partial_collections().save(
-                self.key,
-                &from,
-                change,
-                (KeyEvents::SORTED_SET, event),
-            )?;
-            // The target may already contain all the members with the same scores.
-            if changes.total() == 0 {
-                return Ok(());
-            }
-            let change = ChangeCommands::partial_update(cx, target, |it| it.set_scores(members));
-            cx.partial_collections().save(target, &to, change, (KeyEvents::SORTED_SET, "zadd"))
-        })
-    }
-}
-
-fn names(moved: &[ScoredMember]) -> Vec<&[u8]> {
-    moved.iter().map(|(member, _)| member.as_slice()).collect()
 }

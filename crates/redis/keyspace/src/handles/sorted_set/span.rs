@@ -3,10 +3,11 @@
 use std::ops::Range;
 
 use aryavarth_types::list;
+use aryavarth_types::sorted_set::SortedSet;
 use aryavarth_types::sorted_set::interval::Interval;
 
 use crate::error::CommandError;
-use crate::handles::ranked::RankLookup;
+use crate::handles::map::MapView;
 
 /// The members of a sorted set between two bounds.
 #[derive(Clone, Copy, Debug)]
@@ -41,12 +42,12 @@ impl MemberRange<'_> {
     /// Returns the zero-based ranks of the members in this range.
     pub(super) fn rank_range(
         &self,
-        set: &mut dyn RankLookup,
+        set: &mut MapView<'_, '_, '_, SortedSet>,
     ) -> Result<Range<usize>, CommandError> {
         match self {
-            MemberRange::Ranks(start, stop) => Ok(list::resolve_range(*start, *stop, set.count()?)),
-            MemberRange::Scores(interval) => set.places_of_scores(interval),
-            MemberRange::Members(interval) => set.places_of_members(interval),
+            MemberRange::Ranks(start, stop) => Ok(list::resolve_range(*start, *stop, set.len()?)),
+            MemberRange::Scores(interval) => set.ranks_of_scores(interval),
+            MemberRange::Members(interval) => set.ranks_of_names(interval),
         }
     }
 }
@@ -56,25 +57,25 @@ impl MemberSlice<'_> {
     /// slice's direction.
     pub(super) fn rank_range(
         &self,
-        set: &mut dyn RankLookup,
+        set: &mut MapView<'_, '_, '_, SortedSet>,
     ) -> Result<Range<usize>, CommandError> {
-        let places = self.span.rank_range(set)?;
+        let ranks = self.span.rank_range(set)?;
         if let MemberRange::Ranks(..) = self.span {
             return Ok(match self.direction {
-                Direction::Forward => places,
+                Direction::Forward => ranks,
                 Direction::Reverse => {
-                    let length = set.count()?;
-                    length - places.end..length - places.start
+                    let length = set.len()?;
+                    length - ranks.end..length - ranks.start
                 }
             });
         }
         // A negative offset skips all members.
-        let skipped = usize::try_from(self.offset).unwrap_or(usize::MAX).min(places.len());
-        let left = places.len() - skipped;
+        let skipped = usize::try_from(self.offset).unwrap_or(usize::MAX).min(ranks.len());
+        let left = ranks.len() - skipped;
         let taken = usize::try_from(self.count).unwrap_or(usize::MAX).min(left);
         Ok(match self.direction {
-            Direction::Forward => places.start + skipped..places.start + skipped + taken,
-            Direction::Reverse => places.end - skipped - taken..places.end - skipped,
+            Direction::Forward => ranks.start + skipped..ranks.start + skipped + taken,
+            Direction::Reverse => ranks.end - skipped - taken..ranks.end - skipped,
         })
     }
 }

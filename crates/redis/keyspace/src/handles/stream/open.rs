@@ -16,7 +16,7 @@ use crate::Context;
 use crate::error::{CommandError, CommandResult};
 use crate::handles::changes::{self, ChangeCommands};
 use crate::handles::collections::{CollectionLookup, MALFORMED};
-use crate::handles::difference::ElementDiff;
+use crate::handles::element_writes::{ElementWrites, WriteKind};
 use crate::handles::elements::{CollectionRoot, Elements};
 use crate::handles::remainder::{self, MIN_REMOVALS_FOR_REWRITE, TOMBSTONE_BYTES};
 
@@ -66,12 +66,26 @@ impl LargeStreamElements {
         Some(elements)
     }
 
-    fn difference<'e>(&'e self, new: &'e [LoadedElement<'_>]) -> ElementDiff<'e> {
-        let old = self.loaded.iter();
-        let new = new.iter();
-        let old = old.map(|(suffix, value)| ((CollectionPart::Stream, &suffix[..]), &value[..]));
-        let new = new.map(|(suffix, value)| ((CollectionPart::Stream, &suffix[..]), &value[..]));
-        ElementDiff::between(old, new)
+    /// Returns the writes that turn the loaded elements into the sorted elements `new`.
+    fn difference<'e>(&'e self, new: &'e [LoadedElement<'_>]) -> ElementWrites<'e> {
+        let mut writes = ElementWrites::default();
+        let mut write = |kind, (suffix, value): (&'e [u8], &'e [u8])| {
+            writes.push(kind, CollectionPart::Stream, suffix.into(), value.into());
+        };
+        let mut old =
+            self.loaded.iter().map(|(suffix, value)| (&suffix[..], &value[..])).peekable();
+        for element in new.iter().map(|(suffix, value)| (&suffix[..], &value[..])) {
+            while let Some(removed) = old.next_if(|(suffix, _)| *suffix < element.0) {
+                write(WriteKind::Remove, removed);
+            }
+            match old.next_if(|(suffix, _)| *suffix == element.0) {
+                Some((_, value)) if value == element.1 => {}
+                Some(_) => write(WriteKind::Replace, element),
+                None => write(WriteKind::ADD, element),
+            }
+        }
+        old.for_each(|removed| write(WriteKind::Remove, removed));
+        writes
     }
 
     /// Returns whether to rewrite the rest of the stream instead of writing `removals` tombstones.
@@ -269,22 +283,16 @@ impl StreamEditor {
             {
                 // Rewriting the whole stream can be cheaper than writing its changes only if there
                 // are many removals.
-                let removals =
-                    usize::try_from(-difference.element_count_delta(&[CollectionPart::Stream]))
-                        .unwrap_or(0);
+                let removals = difference.net_removals();
                 if removals < MIN_REMOVALS_FOR_REWRITE
                     || (!large.should_rewrite_remainder(cx, removals)?
-                        && cx.partial_collections().has_room_for_difference(
-                            key,
-                            id,
-                            &difference,
-                        )?)
+                        && difference.fit_into_batch(cx, key, id)?)
                 {
-                    cx.partial_collections().write_difference::<Stream<'static>>(
-                        key,
-                        id,
-                        &difference,
-                    )?;
+                    if difference.len() > 0 {
+                        cx.batch_limits()
+                            .check_elements(difference.len() + 2, difference.bytes() + key.len())?;
+                    }
+                    difference.apply::<Stream<'static>>(cx, id)?;
                     cx.publish_element_change(key, id, event);
                     return follow_split(&mut Elements::open_stream(cx, id), &new);
                 }

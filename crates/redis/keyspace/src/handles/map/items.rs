@@ -1,0 +1,478 @@
+//! Accesses the items of a list by rank, which is their zero-based index from the left.
+//!
+//! In blocks, each item is keyed by a 64-bit position. Positions start in the middle of the range
+//! and are widely spaced, so that items can be pushed or inserted without renumbering the others.
+//!
+//! ```text
+//!  … 2⁶³ - 2²⁰   2⁶³   2⁶³ + 2²⁰ …
+//!        ▲                  ▲
+//!      LPUSH              RPUSH         LINSERT puts an item halfway between two
+//! ```
+
+use std::iter;
+use std::ops::{ControlFlow, Range};
+
+use aryavarth_types::elements::{
+    CollectionPart, Element, LIST_POSITION_GAP, decode_position_suffix, encode_position_suffix,
+};
+use aryavarth_types::list::{self, Items, List, ListEnd};
+
+use super::view::{Blocks, Source};
+use super::{CollectionMap, MapView, Packed, Storage};
+use crate::Context;
+use crate::blocks::BufferedElement;
+use crate::error::{CommandError, CommandResult};
+use crate::handles::changes::{ChangeCommands, ChangeDescription};
+use crate::handles::collections::MALFORMED;
+use crate::handles::elements::Elements;
+use crate::handles::remainder;
+use crate::handles::write::Event;
+
+const NO_POSITION: CommandError =
+    CommandError::limit("ERR the list has no room at this end: copy it to another key with COPY");
+
+/// A copy of a list item that remembers where it was found, so that it can be replaced or removed
+/// without a second search. Adding or removing other items invalidates that location.
+pub struct ListItem {
+    pub value: Vec<u8>,
+    rank: usize,
+    /// The item's encoded position, which is meaningful only if the list is stored in blocks.
+    suffix: [u8; 8],
+}
+
+impl ListItem {
+    #[inline]
+    fn from_element(rank: usize, element: Element) -> Result<ListItem, CommandError> {
+        let suffix = element.suffix().try_into().map_err(|_| MALFORMED)?;
+        Ok(ListItem { value: element.value, rank, suffix })
+    }
+
+    pub(in crate::handles) fn position(&self) -> u64 {
+        u64::from_be_bytes(self.suffix)
+    }
+}
+
+impl AsRef<[u8]> for ListItem {
+    #[inline]
+    fn as_ref(&self) -> &[u8] {
+        &self.value
+    }
+}
+
+/// A list item that is borrowed during an iteration.
+#[derive(Clone, Copy)]
+pub(in crate::handles) struct ItemRef<'i> {
+    pub rank: usize,
+    pub value: &'i [u8],
+    element: Option<BufferedElement<'i>>,
+}
+
+impl ItemRef<'_> {
+    #[inline]
+    pub fn to_item(self) -> Result<ListItem, CommandError> {
+        match self.element {
+            Some(element) => ListItem::from_element(self.rank, element.to_element()),
+            None => Ok(ListItem { value: self.value.to_vec(), rank: self.rank, suffix: [0; 8] }),
+        }
+    }
+}
+
+/// Iterates over `ranks`, starting at the end `from`.
+#[inline]
+fn ranks_from(mut ranks: Range<usize>, from: ListEnd) -> impl Iterator<Item = usize> {
+    iter::from_fn(move || if from == ListEnd::Left { ranks.next() } else { ranks.next_back() })
+}
+
+impl MapView<'_, '_, '_, List> {
+    /// Calls `visit` with the items at `ranks`, starting at the end `from`, until it breaks.
+    /// `expected` is the number of items that it is likely to need, which are read together.
+    #[inline]
+    pub fn range(
+        &mut self,
+        ranks: Range<usize>,
+        from: ListEnd,
+        expected: usize,
+        mut visit: impl FnMut(ItemRef<'_>) -> Result<ControlFlow<()>, CommandError>,
+    ) -> CommandResult {
+        if ranks.is_empty() {
+            return Ok(());
+        }
+        match &mut self.source {
+            Source::Packed(bytes, _) => {
+                let mut values = Items::from_packed(bytes).range(ranks.clone()).iter_from(from);
+                for rank in ranks_from(ranks, from) {
+                    let Some(value) = values.next() else { return Err(MALFORMED) };
+                    if visit(ItemRef { rank, value, element: None })?.is_break() {
+                        break;
+                    }
+                }
+            }
+            Source::Blocks(cx, blocks) => {
+                let expected = expected.min(ranks.len());
+                cx.work_budget().declare_element_reads(expected as u64)?;
+                let mut elements = blocks.elements::<List>(cx);
+                let cursor = blocks.cursor(&mut elements, CollectionPart::Items, &ranks, from)?;
+                let mut cursor = cursor.with_size_hint(expected);
+                for rank in ranks_from(ranks, from) {
+                    let Some(element) = cursor.next_buffered(&mut elements)? else {
+                        return Err(MALFORMED);
+                    };
+                    if visit(ItemRef { rank, value: element.value(), element: Some(element) })?
+                        .is_break()
+                    {
+                        break;
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns copies of the items at `ranks`, starting at the end `from`.
+    pub fn copy_range(
+        &mut self,
+        ranks: Range<usize>,
+        from: ListEnd,
+    ) -> Result<Vec<ListItem>, CommandError> {
+        // The vector grows with the items, because their memory is checked as they are read.
+        let mut items = Vec::with_capacity(ranks.len().min(16));
+        match &mut self.source {
+            // An owning read moves a very long item out of the cursor instead of copying it again.
+            Source::Blocks(cx, blocks) if !ranks.is_empty() => {
+                cx.work_budget().declare_element_reads(ranks.len() as u64)?;
+                let mut elements = blocks.elements::<List>(cx);
+                let cursor = blocks.cursor(&mut elements, CollectionPart::Items, &ranks, from)?;
+                let mut cursor = cursor.with_size_hint(ranks.len());
+                for rank in ranks_from(ranks, from) {
+                    let Some(element) = cursor.next_owned(&mut elements)? else {
+                        return Err(MALFORMED);
+                    };
+                    items.push(ListItem::from_element(rank, element)?);
+                }
+            }
+            _ => self.range(ranks, from, usize::MAX, |item| {
+                items.push(item.to_item()?);
+                Ok(ControlFlow::Continue(()))
+            })?,
+        }
+        Ok(items)
+    }
+}
+
+/// Methods that modify a list. After a successful change, the caller must call
+/// [`finish`](CollectionMap::finish).
+impl CollectionMap<'_, List> {
+    /// Returns up to `count` items from the given end, outermost first.
+    #[inline]
+    pub fn peek(
+        &self,
+        cx: &mut Context<'_, '_>,
+        end: ListEnd,
+        count: usize,
+    ) -> Result<Vec<ListItem>, CommandError> {
+        let mut view = self.view(cx);
+        let length = view.len()?;
+        if length == 0 && count > 0 && self.exists() {
+            // A list is never empty, but its items may be missing while a backup is being restored.
+            return Err(MALFORMED);
+        }
+        view.copy_range(end.outermost_ranks(count, length), end)
+    }
+
+    /// Checks that a series of `changes` with `bytes` of new values fits into the batch. A single
+    /// change makes this check itself.
+    pub fn reserve(&self, cx: &mut Context<'_, '_>, changes: usize, bytes: usize) -> CommandResult {
+        match &self.storage {
+            Storage::Blocks(blocks, _) if !blocks.is_written => {
+                cx.batch_limits().check_elements(changes + 1, bytes + self.key.len())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Pushes `values` one by one onto the given end, and returns the new length of the list.
+    pub fn push(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        end: ListEnd,
+        values: &[impl AsRef<[u8]>],
+    ) -> Result<usize, CommandError> {
+        let count = values.len();
+        let values = values.iter().map(AsRef::as_ref);
+        self.reserve(cx, count, values.clone().map(<[u8]>::len).sum())?;
+        let length = self.view(cx).len()?;
+        match (&mut self.storage, end) {
+            (Storage::Packed(packed), ListEnd::Left) => {
+                list::splice_packed(packed.bytes_mut(), 0..0, values.rev())
+            }
+            (Storage::Packed(packed), ListEnd::Right) => {
+                list::splice_packed(packed.bytes_mut(), length..length, values)
+            }
+            (Storage::Blocks(blocks, _), _) => {
+                let mut elements = blocks.elements::<List>(cx);
+                let (first, last) = blocks.position_bounds(&mut elements)?;
+                let room = if end == ListEnd::Left { first } else { u64::MAX - last };
+                if room / LIST_POSITION_GAP <= count as u64 {
+                    return Err(NO_POSITION);
+                }
+                // Round to multiples of the gap, so that the positions of popped items are reused.
+                let first = first.div_ceil(LIST_POSITION_GAP);
+                let last = last / LIST_POSITION_GAP;
+                for (value, distance) in values.zip(1..) {
+                    let slot =
+                        if end == ListEnd::Left { first - distance } else { last + distance };
+                    elements.add(
+                        CollectionPart::Items,
+                        &encode_position_suffix(slot * LIST_POSITION_GAP),
+                        value,
+                    )?;
+                }
+                blocks.record_write(length + count);
+            }
+        }
+        Ok(length + count)
+    }
+
+    /// Replaces the values of `items`, which must be adjacent, with `values` in the same order.
+    pub fn replace_items(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        items: &[ListItem],
+        values: &[&[u8]],
+    ) -> CommandResult {
+        self.reserve(cx, items.len(), values.iter().map(|value| value.len()).sum())?;
+        let values = values.iter().copied();
+        match &mut self.storage {
+            Storage::Packed(packed) => match rank_span(items) {
+                (ranks, ListEnd::Left) => list::splice_packed(packed.bytes_mut(), ranks, values),
+                (ranks, ListEnd::Right) => {
+                    list::splice_packed(packed.bytes_mut(), ranks, values.rev())
+                }
+            },
+            Storage::Blocks(blocks, _) => {
+                for (item, value) in items.iter().zip(values) {
+                    blocks.elements::<List>(cx).replace(
+                        CollectionPart::Items,
+                        &item.suffix,
+                        value,
+                    )?;
+                }
+                blocks.is_written = true;
+            }
+        }
+        Ok(())
+    }
+
+    /// Inserts `value` on the given side of `pivot`, and returns the new length of the list.
+    pub fn insert(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        pivot: &ListItem,
+        side: ListEnd,
+        value: &[u8],
+    ) -> Result<usize, CommandError> {
+        self.reserve(cx, 1, value.len())?;
+        let length = self.view(cx).len()? + 1;
+        if let Storage::Blocks(blocks, _) = &mut self.storage {
+            let mut elements = blocks.elements::<List>(cx);
+            if let Some(position) = free_position(&mut elements, pivot, side)? {
+                elements.add(CollectionPart::Items, &encode_position_suffix(position), value)?;
+                blocks.record_write(length);
+                return Ok(length);
+            }
+        }
+        let rank = pivot.rank + usize::from(side == ListEnd::Right);
+        self.edit_packed(cx, |bytes| list::splice_packed(bytes, rank..rank, iter::once(value)))?;
+        Ok(length)
+    }
+
+    /// Removes `items`, which must be in ascending or descending order of rank.
+    pub fn remove_items(&mut self, cx: &mut Context<'_, '_>, items: &[ListItem]) -> CommandResult {
+        if let Storage::Blocks(blocks, _) = &mut self.storage
+            && (blocks.is_written || blocks.can_remove(cx, self.key, items)?)
+        {
+            return blocks.remove_items(cx, items);
+        }
+        let ranks = items.iter().map(|item| item.rank);
+        self.edit_packed(cx, |bytes| match rank_span(items).1 {
+            ListEnd::Left => list::remove_packed(bytes, ranks),
+            ListEnd::Right => list::remove_packed(bytes, ranks.rev()),
+        })
+    }
+
+    /// Removes all items outside of the ranks `kept`. For a list in blocks, this writes either the
+    /// removals or the remaining items, whichever are fewer.
+    pub fn retain_range(&mut self, cx: &mut Context<'_, '_>, kept: Range<usize>) -> CommandResult {
+        let length = self.view(cx).len()?;
+        let removed = length - kept.len();
+        let blocks = match &mut self.storage {
+            _ if removed == 0 => return Ok(()),
+            Storage::Packed(packed) => {
+                list::splice_packed(packed.bytes_mut(), kept.end..length, iter::empty());
+                list::splice_packed(packed.bytes_mut(), 0..kept.start, iter::empty());
+                return Ok(());
+            }
+            Storage::Blocks(blocks, _) => blocks,
+        };
+        let copy = |cx: &mut Context<'_, '_>, ranks, from| {
+            MapView::<List>::new(Source::Blocks(cx, blocks)).copy_range(ranks, from)
+        };
+        let mut writes_remainder = kept.len() < length / 2;
+        if writes_remainder && !kept.is_empty() && remainder::is_disk_space_low(cx.data()) {
+            let middle = kept.start.midpoint(kept.end);
+            let size = copy(cx, middle..middle + 1, ListEnd::Left)?[0].value.len();
+            writes_remainder = remainder::is_rewrite_cheaper_than_delete(kept.len(), removed, size);
+        }
+        if !writes_remainder
+            && cx.batch_limits().has_room_for_elements(removed + 2, self.key.len())?
+        {
+            let front = copy(cx, 0..kept.start, ListEnd::Left)?;
+            let back = copy(cx, kept.end..length, ListEnd::Right)?;
+            // Remove the back first, because that leaves the ranks of the front unchanged.
+            blocks.remove_items(cx, &back)?;
+            return blocks.remove_items(cx, &front);
+        }
+        let items = copy(cx, kept, ListEnd::Left)?;
+        self.storage = Storage::Packed(Packed::default());
+        self.push(cx, ListEnd::Right, &items).map(drop)
+    }
+
+    /// Applies `edit` to the packed list, loading it first if it is stored in blocks.
+    #[inline]
+    fn edit_packed(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        edit: impl FnOnce(&mut Vec<u8>),
+    ) -> CommandResult {
+        if let Storage::Blocks(blocks, _) = &self.storage {
+            self.storage = Storage::Packed(Packed::load(cx, blocks)?);
+        }
+        if let Storage::Packed(packed) = &mut self.storage {
+            edit(packed.bytes_mut());
+        }
+        Ok(())
+    }
+
+    /// Completes the changes and publishes `event`. If no items remain, the key is removed and `del`
+    /// is published as well. `describe` supplies the commands that reproduce the changes on replicas.
+    #[inline]
+    pub fn finish(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        event: Event,
+        describe: impl FnOnce(&mut ChangeDescription<'_>),
+    ) -> CommandResult {
+        let key = self.key;
+        ChangeCommands::partial_update(cx, key, describe).record_writes(cx, |cx| {
+            match &mut self.storage {
+                Storage::Packed(packed) => packed.store(cx, key, self.expires_at, event)?,
+                Storage::Blocks(blocks, _)
+                    if blocks.is_written && blocks.length.get() == Some(0) =>
+                {
+                    cx.collections().remove_emptied(key, blocks.root.id, event);
+                }
+                Storage::Blocks(blocks, _) => cx.publish_element_change(key, blocks.root.id, event),
+            }
+            Ok(())
+        })
+    }
+}
+
+/// Returns the smallest range that contains the ranks of the ordered `items`, and the end of that
+/// range at which they start.
+#[inline]
+fn rank_span(items: &[ListItem]) -> (Range<usize>, ListEnd) {
+    match items.first().zip(items.last()) {
+        Some((first, last)) if first.rank > last.rank => {
+            (last.rank..first.rank + 1, ListEnd::Right)
+        }
+        Some((first, last)) => (first.rank..last.rank + 1, ListEnd::Left),
+        None => (0..0, ListEnd::Left),
+    }
+}
+
+/// Returns an unused position directly beside `pivot`, or `None` if its neighbor is too close.
+fn free_position(
+    elements: &mut Elements<'_, '_, '_>,
+    pivot: &ListItem,
+    side: ListEnd,
+) -> Result<Option<u64>, CommandError> {
+    let position = pivot.position();
+    let from = if side == ListEnd::Left { ListEnd::Right } else { ListEnd::Left };
+    Ok(match elements.adjacent_element(CollectionPart::Items, &pivot.suffix, from)? {
+        Some(neighbor) => {
+            let neighbor = decode_position_suffix(neighbor.suffix()).ok_or(MALFORMED)?;
+            (position.abs_diff(neighbor) > 1).then(|| position.midpoint(neighbor))
+        }
+        None if side == ListEnd::Left => position.checked_sub(LIST_POSITION_GAP),
+        None => position.checked_add(LIST_POSITION_GAP),
+    })
+}
+
+impl Blocks {
+    /// Returns inclusive bounds on the positions of all list items. They may be loose, because a pop
+    /// only moves a bound just past the popped item.
+    #[inline]
+    fn position_bounds(
+        &self,
+        elements: &mut Elements<'_, '_, '_>,
+    ) -> Result<(u64, u64), CommandError> {
+        if let Some(bounds) = self.cached_bounds(elements)? {
+            return Ok(bounds);
+        }
+        // Look up the positions by rank, which avoids copying the items.
+        let last = self.len(elements)?.saturating_sub(1);
+        let mut position = |rank| {
+            decode_position_suffix(&elements.key_suffix_at_rank(CollectionPart::Items, rank)?)
+                .ok_or(MALFORMED)
+        };
+        let bounds = (position(0)?, position(last)?);
+        self.cache_bounds(elements, bounds).map(|()| bounds)
+    }
+
+    /// Updates the remembered metadata after items have been added or removed.
+    fn record_write(&mut self, length: usize) {
+        self.is_written = true;
+        self.length.set(Some(length));
+        self.bounds.set(None);
+    }
+
+    /// Returns whether the batch and the disk have room to remove `items` from their blocks.
+    #[inline]
+    fn can_remove(
+        &self,
+        cx: &mut Context<'_, '_>,
+        key: &[u8],
+        items: &[ListItem],
+    ) -> Result<bool, CommandError> {
+        let mut elements = self.elements::<List>(cx);
+        let kept = self.len(&mut elements)? - items.len();
+        let mut bytes = key.len();
+        // Adjacent items take whole blocks with them, whereas scattered ones rewrite their blocks.
+        if rank_span(items).0.len() > items.len() {
+            let scattered = items.iter().map(|item| (&item.suffix[..], &item.value[..]));
+            bytes += elements.estimate_block_bytes(CollectionPart::Items, scattered)?;
+        }
+        let size = || items.iter().map(|item| item.value.len()).sum::<usize>() / items.len();
+        Ok(cx.batch_limits().has_room_for_elements(items.len() + 2, bytes)?
+            && !remainder::should_rewrite(cx.data(), kept, items.len(), size))
+    }
+
+    fn remove_items(&mut self, cx: &mut Context<'_, '_>, items: &[ListItem]) -> CommandResult {
+        let Some((one, other)) = items.first().zip(items.last()) else { return Ok(()) };
+        let mut elements = self.elements::<List>(cx);
+        let length = self.len(&mut elements)?;
+        let (left, right) = if one.rank < other.rank { (one, other) } else { (other, one) };
+        // Removing from an end narrows the bounds, so that the next pop skips the removed items.
+        let bounds = if right.rank + 1 == items.len() {
+            Some((right.position().saturating_add(1), self.position_bounds(&mut elements)?.1))
+        } else if left.rank + items.len() == length {
+            Some((self.position_bounds(&mut elements)?.0, left.position().saturating_sub(1)))
+        } else {
+            None
+        };
+        items.iter().try_for_each(|item| elements.remove(CollectionPart::Items, &item.suffix))?;
+        self.record_write(length - items.len());
+        bounds.map_or(Ok(()), |bounds| self.cache_bounds(&mut elements, bounds))
+    }
+}

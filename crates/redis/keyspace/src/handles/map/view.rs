@@ -1,0 +1,189 @@
+//! Read-only access to a collection, whether it is packed or stored in blocks.
+
+use std::cell::Cell;
+use std::marker::PhantomData;
+use std::ops::Range;
+
+use aryavarth::UnixMillis;
+use aryavarth_resp::Reply;
+use aryavarth_types::elements::{CollectionPart, encode_position_suffix};
+use aryavarth_types::list::ListEnd;
+use aryavarth_types::map::PackedCollection;
+use aryavarth_types::types::{Collection, ValueType};
+
+use crate::Context;
+use crate::error::{CommandError, CommandResult};
+use crate::handles::collections::{CollectionLookup, MALFORMED};
+use crate::handles::elements::{CollectionRoot, ElementCursor, Elements};
+
+/// A read-only view of a collection of type `C`. Expired hash fields are invisible.
+pub(in crate::handles) struct MapView<'v, 'c, 's, C> {
+    pub(super) source: Source<'v, 'c, 's>,
+    collection: PhantomData<C>,
+}
+
+pub(super) enum Source<'v, 'c, 's> {
+    /// The encoded collection, and the time against which field deadlines are checked.
+    Packed(&'v [u8], UnixMillis),
+    Blocks(&'v mut Context<'c, 's>, &'v Blocks),
+}
+
+/// Returns the time against which the elements of `C` are checked for expiration. Only hash fields
+/// can expire, so the clock is not read for other types.
+#[inline]
+pub(super) fn expiry_time<C: Collection>(cx: &Context<'_, '_>) -> UnixMillis {
+    if matches!(C::TYPE, ValueType::Hash) { cx.now() } else { UnixMillis(0) }
+}
+
+impl<'v, 'c, 's, C: PackedCollection> MapView<'v, 'c, 's, C> {
+    #[inline]
+    pub(super) fn new(source: Source<'v, 'c, 's>) -> Self {
+        MapView { source, collection: PhantomData }
+    }
+
+    /// Calls `read` with the collection at `key`, or returns `None` if the key does not exist.
+    ///
+    /// The store may repeat a read, in which case `read` is called again and its last result is
+    /// returned. Fails with `WRONGTYPE` if the key holds another type.
+    #[inline]
+    pub fn read_existing<R>(
+        cx: &mut Context<'_, '_>,
+        key: &[u8],
+        mut read: impl FnMut(&mut MapView<'_, '_, '_, C>) -> Result<R, CommandError>,
+    ) -> Result<Option<R>, CommandError> {
+        let now = expiry_time::<C>(cx);
+        // The error is boxed because the result is moved through several layers of the store.
+        let found = cx.collections().find_collection(key, C::TYPE, |entry| {
+            read(&mut MapView::new(Source::Packed(entry.value, now))).map_err(Box::new)
+        })?;
+        match found {
+            CollectionLookup::Missing => Ok(None),
+            CollectionLookup::Small(result) => result.map(Some).map_err(|error| *error),
+            CollectionLookup::Large(root) => {
+                read(&mut MapView::new(Source::Blocks(cx, &Blocks::new(root)))).map(Some)
+            }
+        }
+    }
+
+    /// Like [`read_existing`](Self::read_existing), but treats a missing key as an empty collection.
+    #[inline]
+    pub fn read<R>(
+        cx: &mut Context<'_, '_>,
+        key: &[u8],
+        mut read: impl FnMut(&mut MapView<'_, '_, '_, C>) -> Result<R, CommandError>,
+    ) -> Result<R, CommandError> {
+        match Self::read_existing(cx, key, &mut read)? {
+            Some(result) => Ok(result),
+            None => read(&mut MapView::new(Source::Packed(C::EMPTY, UnixMillis(0)))),
+        }
+    }
+
+    /// Like [`read`](Self::read), for a closure that writes to `reply`. If the closure is called
+    /// again, its earlier output is discarded.
+    #[inline]
+    pub fn reply(
+        cx: &mut Context<'_, '_>,
+        key: &[u8],
+        reply: &mut Reply<'_>,
+        mut write: impl FnMut(&mut MapView<'_, '_, '_, C>, &mut Reply<'_>) -> CommandResult,
+    ) -> CommandResult {
+        let start = reply.buffer().len();
+        Self::read(cx, key, |view| {
+            reply.buffer().truncate(start);
+            write(view, reply)
+        })
+    }
+
+    /// Returns the number of elements.
+    #[inline]
+    pub fn len(&mut self) -> Result<usize, CommandError> {
+        match &mut self.source {
+            Source::Packed(bytes, now) => C::packed_len(bytes, *now).ok_or(MALFORMED),
+            Source::Blocks(cx, blocks) => blocks.len(&mut blocks.elements::<C>(cx)),
+        }
+    }
+}
+
+/// A collection that is stored in blocks, and the metadata that the command has already looked up.
+pub(super) struct Blocks {
+    pub root: CollectionRoot,
+    pub length: Cell<Option<usize>>,
+    /// Inclusive bounds on the positions of a list or the encoded scores of a sorted set.
+    pub bounds: Cell<Option<(u64, u64)>>,
+    /// Whether the command has written to the blocks, after which it must not replace them.
+    pub is_written: bool,
+}
+
+impl Blocks {
+    #[inline]
+    pub fn new(root: CollectionRoot) -> Blocks {
+        Blocks { root, length: Cell::new(None), bounds: Cell::new(None), is_written: false }
+    }
+
+    #[inline]
+    pub fn elements<'e, 'c, 's, C: Collection>(
+        &self,
+        cx: &'e mut Context<'c, 's>,
+    ) -> Elements<'e, 'c, 's> {
+        Elements::open::<C>(cx, self.root.id)
+    }
+
+    #[inline]
+    pub fn len(&self, elements: &mut Elements<'_, '_, '_>) -> Result<usize, CommandError> {
+        if let Some(length) = self.length.get() {
+            return Ok(length);
+        }
+        let length = elements.len()? as usize;
+        self.length.set(Some(length));
+        Ok(length)
+    }
+
+    /// Returns the bounds that the write queue has cached for the collection, if any.
+    #[inline]
+    pub fn cached_bounds(
+        &self,
+        elements: &mut Elements<'_, '_, '_>,
+    ) -> Result<Option<(u64, u64)>, CommandError> {
+        if self.bounds.get().is_none() {
+            self.bounds.set(elements.end_positions()?);
+        }
+        Ok(self.bounds.get())
+    }
+
+    /// Caches new bounds, both for this command and in the write queue.
+    pub fn cache_bounds(
+        &self,
+        elements: &mut Elements<'_, '_, '_>,
+        bounds: (u64, u64),
+    ) -> CommandResult {
+        if self.bounds.replace(Some(bounds)) == Some(bounds) {
+            return Ok(());
+        }
+        elements.cache_end_positions(Some(bounds))
+    }
+
+    /// Returns a cursor over a list or sorted set that starts at the end `from` of the non-empty
+    /// range `ranks`. Starting at either end of the collection needs no search by rank.
+    pub fn cursor(
+        &self,
+        elements: &mut Elements<'_, '_, '_>,
+        part: CollectionPart,
+        ranks: &Range<usize>,
+        from: ListEnd,
+    ) -> Result<ElementCursor, CommandError> {
+        // The bounds exclude recently popped elements, which every pop would otherwise skip again.
+        let (first, last) = self.cached_bounds(elements)?.unwrap_or((0, u64::MAX));
+        let start = encode_position_suffix(first);
+        let end = last.checked_add(1).map(encode_position_suffix);
+        let end = end.as_ref().map(<[u8; 8]>::as_slice);
+        Ok(if from == ListEnd::Left && ranks.start > 0 {
+            let start = elements.key_suffix_at_rank(part, ranks.start)?;
+            elements.range_cursor(part, &start, end, from)
+        } else if from == ListEnd::Right && ranks.end < self.len(elements)? {
+            let end = elements.key_suffix_at_rank(part, ranks.end)?;
+            elements.range_cursor(part, &start, Some(&end), from)
+        } else {
+            elements.range_cursor(part, &start, end, from)
+        })
+    }
+}
