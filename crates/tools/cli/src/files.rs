@@ -18,7 +18,7 @@ use std::sync::Arc;
 
 use aryavarth::UNFINISHED_COPY;
 use aryavarth::limits::MAX_VALUE_LENGTH;
-use aryavarth_diagnostics::known_files::{FileProvenance, KnownFiles};
+use aryavarth_diagnostics::known_files::KnownFiles;
 use parking_lot::Mutex;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -287,7 +287,7 @@ pub fn mark_rdb_superseded(directory: &Path, file: &Path) -> Result<()> {
     }
     let note = || {
         let mut known = KnownFiles::read(directory)?;
-        known.record_file(&beside, FileProvenance::Superseded)?;
+        known.record_superseded(&beside)?;
         known.write()
     };
     note().map_err(|error| Failure::from_file_error("record", file, &error))

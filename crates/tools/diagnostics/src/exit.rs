@@ -34,7 +34,7 @@ pub enum Exit {
     Fenced = 12,
     /// No server answered, or the connection closed before the whole request was sent.
     Unreachable = 13,
-    /// The login failed, the user lacks permission, or the server refused the command.
+    /// The login failed, the user lacks permission, or the command was refused.
     Refused = 14,
     /// A thread of the server panicked, so the process exited.
     Panicked = 15,
@@ -119,7 +119,7 @@ impl Exit {
             Exit::NewerFormat => "the store was written by a newer release",
             Exit::Fenced => "writes refused after a failed write, or by a replica",
             Exit::Unreachable => "no server answered; nothing was changed",
-            Exit::Refused => "login failed, permission denied, or command refused by the server",
+            Exit::Refused => "login failed, permission denied, or the command was refused",
             Exit::Panicked => "`serve`: a thread panicked, which is a bug; restart the server",
             Exit::AtRisk => {
                 "`cluster status`: every shard serves, but copies are missing or a disk is full"

@@ -16,19 +16,18 @@
 )]
 
 use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader, ErrorKind, Read, Write};
+use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use aryavarth_diagnostics::known_files::{
-    OUTDATED_MANIFEST_LINE, mark_manifest_outdated, write_atomically,
+    AOF_CHUNK_ANNOTATION, OUTDATED_MANIFEST_LINE, has_data, list_append_only_files,
+    mark_manifest_outdated, write_atomically,
 };
 use aryavarth_os::files::create_private;
 use aryavarth_settings::{Config, Switch};
 
 use super::found::sync_directory;
-use super::own_files::{self, back_up_original_files, has_data};
-
-const ANNOTATION: &str = "#aryavarth:";
+use super::own_files::{self, back_up_original_files};
 
 pub(crate) struct AppendOnlyFiles<'c> {
     config: &'c Config,
@@ -64,19 +63,7 @@ impl<'c> AppendOnlyFiles<'c> {
     /// Lists this server's files in the append-only directory, which may also contain other
     /// servers' files.
     fn files_in_folder(&self) -> io::Result<Vec<PathBuf>> {
-        let mut files = Vec::new();
-        for entry in fs::read_dir(&self.folder)? {
-            let name = entry?.file_name();
-            let end = name.to_str().and_then(|it| it.strip_prefix(self.name()));
-            let is_numbered = |end: &str| {
-                let words: Vec<&str> = end.split('.').collect();
-                matches!(words[..], ["", _, "base" | "incr", "rdb" | "aof"])
-            };
-            if end.is_some_and(|end| end.is_empty() || is_numbered(end)) {
-                files.push(self.folder.join(name));
-            }
-        }
-        Ok(files)
+        list_append_only_files(&self.folder, self.name())
     }
 
     fn name(&self) -> &str {
@@ -181,7 +168,7 @@ pub(crate) struct IncrementalAof {
 
 impl IncrementalAof {
     pub fn append(&mut self, commands: &[u8]) -> io::Result<()> {
-        let annotation = format!("{ANNOTATION}{}\r\n", commands.len());
+        let annotation = format!("{AOF_CHUNK_ANNOTATION}{}\r\n", commands.len());
         let piece = [annotation.as_bytes(), commands].concat();
         self.length += piece.len() as u64;
         self.file.write_all(&piece)
@@ -196,28 +183,6 @@ impl IncrementalAof {
     }
 }
 
-/// Returns whether all commands in a file were written by this program. A last chunk that a crash
-/// has truncated or zero-filled is tolerated.
-pub(super) fn was_appended_by_aryavarth(path: &Path) -> bool {
-    let walk = || -> io::Result<bool> {
-        let mut file = BufReader::new(File::open(path)?);
-        let mut line = Vec::new();
-        loop {
-            line.clear();
-            file.by_ref().take(64).read_until(b'\n', &mut line)?;
-            let text = String::from_utf8_lossy(&line);
-            match text.strip_prefix(ANNOTATION).and_then(|it| it.trim_end().parse::<u32>().ok()) {
-                Some(length) => file.seek_relative(length.into())?,
-                None => {
-                    let rest = text.trim_end_matches('\0');
-                    return Ok(ANNOTATION.starts_with(rest) || rest.starts_with(ANNOTATION));
-                }
-            }
-        }
-    };
-    path.to_string_lossy().ends_with(".incr.aof") && walk().unwrap_or(false)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -230,8 +195,7 @@ mod tests {
         let mut appended = IncrementalAof { file: File::create(&path).unwrap(), length: 0 };
         (0..2).for_each(|_| appended.append(command).unwrap());
         let whole = fs::read(&path).unwrap();
-        let is_own =
-            |bytes: &[u8]| fs::write(&path, bytes).is_ok() && was_appended_by_aryavarth(&path);
+        let is_own = |bytes: &[u8]| fs::write(&path, bytes).is_ok() && !has_data(&path);
         for length in 0..=whole.len() {
             assert!(is_own(&whole[..length]), "{length}");
             assert!(is_own(&[&whole[..length], &[0; 99]].concat()), "{length}");

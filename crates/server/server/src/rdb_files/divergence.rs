@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use aryavarth::disk::OsDisk;
 use aryavarth::{Error, KvStore, Options, SEGMENTS, Sequence, StoreAccess};
 use aryavarth_diagnostics::known_files::{
-    FileProvenance, KnownFiles, LIST_FILE_NAME, StoreOrigin, digest, fingerprint,
+    FileProvenance, KnownFiles, LIST_FILE_NAME, LOAD_MARKER_FILE, StoreOrigin, digest, fingerprint,
     remove_export_complete_marker,
 };
 use aryavarth_diagnostics::rdb_header::RdbOriginHeader;
@@ -21,7 +21,7 @@ use aryavarth_node::{DataDir, is_being_replaced};
 use aryavarth_settings::{Config, ConfigSources, Switch};
 
 use super::append_only::AppendOnlyFiles;
-use super::found::{DataFileChoice, LOAD_MARKER_FILE, files_to_load};
+use super::found::{DataFileChoice, files_to_load};
 use super::load::check_readable;
 use super::names::NODE_FILE;
 use super::outdated::outdated_rdb_path;
@@ -186,10 +186,12 @@ fn refusal(files: RedisFilesState, role: Role, names: &str, folder: &Path) -> St
         ),
         _ => format!("move {store} to another directory"),
     };
+    // A store that no server has run on, such as a restored one, has no list of known files.
+    let forget = if list.exists() { format!(", and {forget}") } else { String::new() };
     format!(
-        "{start}, and each may have writes that the other lacks: the store has not left {names} as \
-         they are. Nothing was changed. To continue with the store, move these files to another \
-         directory, and {forget}. To load them instead, {steps}"
+        "{start}, and each may have writes that the other lacks. The store does not recognize \
+         the current version of {names}. Nothing was changed. To continue with the store, move these files to \
+         another directory{forget}. To load them instead, {steps}"
     )
 }
 

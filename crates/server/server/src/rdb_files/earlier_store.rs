@@ -21,12 +21,13 @@ use std::path::{Path, PathBuf};
 
 use aryavarth::SEGMENTS;
 use aryavarth_base::clock;
-use aryavarth_diagnostics::known_files::remove_export_complete_marker;
+use aryavarth_diagnostics::known_files::{
+    DURING_LOAD_FOLDER, LOAD_MARKER_FILE, remove_export_complete_marker,
+};
 
-use super::found::{LOAD_MARKER_FILE, LoadMarker, sync_directory};
+use super::found::{LoadMarker, sync_directory};
 use super::{instances, space};
 
-pub(super) const DURING_LOAD_FOLDER: &str = "segments-during-load";
 pub(super) const DISCARDED_FOLDER: &str = "segments-discarded";
 /// The folder name prefix of a store that was preserved after being replaced.
 pub(super) const KEPT_STORE_PREFIX: &str = "segments-before-redis-";

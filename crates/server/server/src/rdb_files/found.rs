@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use aryavarth::disk::OsDisk;
 use aryavarth::{KvStore, SEGMENTS};
-use aryavarth_diagnostics::known_files::OUTDATED_MANIFEST_LINE;
+use aryavarth_diagnostics::known_files::{LOAD_MARKER_FILE, OUTDATED_MANIFEST_LINE};
 use aryavarth_settings::{Config, ConfigSources, Switch};
 use aryavarth_types::append_only::manifest_file_names;
 use rustix::fs::{FlockOperation, flock};
@@ -21,8 +21,6 @@ use super::load::LoadError;
 use super::own_files::was_written_by_redis;
 use super::{earlier_store, instances};
 
-/// Name of the marker file that exists while a load is unfinished.
-pub(super) const LOAD_MARKER_FILE: &str = "loading-redis-data";
 /// The content of the marker file, which explains it to anyone who finds it.
 const EXPLANATION: &str = "A server is loading the data of a Redis from this directory, or was interrupted. The next \
                            start begins again with an empty store, and removes this file at the end.\n";

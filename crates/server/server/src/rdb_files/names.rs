@@ -9,11 +9,11 @@ use std::path::{Component, Path, PathBuf};
 
 use aryavarth::SEGMENTS;
 use aryavarth_connections::clients::ConnectionOrigin;
-use aryavarth_diagnostics::known_files::HANDOVER_MARKER;
+use aryavarth_diagnostics::known_files::{DURING_LOAD_FOLDER, HANDOVER_MARKER, LOAD_MARKER_FILE};
 use aryavarth_keyspace::error::CommandError;
 use aryavarth_settings::{Config, SetError};
 
-use super::{divergence, earlier_store, found, instances, own_files, store_copy};
+use super::{divergence, earlier_store, instances, own_files, store_copy};
 
 /// The only folder of `dir` in which a client may create copies of the store.
 const BACKUPS: &str = "backups";
@@ -33,8 +33,8 @@ const OWN: [&str; 17] = [
     "cluster.differences",
     "cluster.version",
     HANDOVER_MARKER,
-    found::LOAD_MARKER_FILE,
-    earlier_store::DURING_LOAD_FOLDER,
+    LOAD_MARKER_FILE,
+    DURING_LOAD_FOLDER,
     earlier_store::DISCARDED_FOLDER,
     divergence::LEGACY_SEEN_FILE,
     own_files::ORIGINALS,

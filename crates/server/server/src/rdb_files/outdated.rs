@@ -27,7 +27,7 @@ use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 use aryavarth::Sequence;
-use aryavarth_diagnostics::known_files::{KnownFiles, outdated_file_path};
+use aryavarth_diagnostics::known_files::{KnownFiles, has_data, outdated_file_path};
 use aryavarth_diagnostics::rdb_header::RdbOriginHeader;
 use aryavarth_os::files::create_private;
 use aryavarth_settings::{Config, Switch};
@@ -136,7 +136,7 @@ impl<'c> PreviousRdbFile<'c> {
     /// `keep-replaced-data` is `no`.
     fn is_removable(&self, file: &Path) -> bool {
         !self.keeps_replaced_data()
-            || !own_files::has_data(file)
+            || !has_data(file)
             || RdbOriginHeader::from_file(file).store == Some(self.store_id)
     }
 

@@ -15,8 +15,7 @@ use std::path::{Path, PathBuf};
 
 use aryavarth_base::clock;
 use aryavarth_diagnostics::known_files::{
-    FileProvenance, HANDOVER_MARKER, KnownFiles, OUTDATED_MANIFEST_LINE, digest, fingerprint,
-    write_atomically,
+    FileProvenance, HANDOVER_MARKER, KnownFiles, digest, fingerprint, has_data, write_atomically,
 };
 use aryavarth_diagnostics::rdb_header::{RdbOriginHeader, ServerFamily};
 use aryavarth_os::files::create_private;
@@ -24,7 +23,7 @@ use aryavarth_settings::{Config, ConfigSources, Switch};
 use aryavarth_topology::Mode;
 use parking_lot::Mutex;
 
-use super::append_only::{AppendOnlyFiles, was_appended_by_aryavarth};
+use super::append_only::AppendOnlyFiles;
 use super::found::sync_directory;
 use super::outdated::outdated_rdb_path;
 use super::save::dump_path;
@@ -36,20 +35,6 @@ const HANDOVER_TEXT: &str = "Aryavarth has left all data in the files for Redis.
 /// Serializes updates to the list of known files, which saves, rewrites and transfers make from
 /// different threads.
 static LIST_LOCK: Mutex<()> = Mutex::new(());
-
-/// Returns whether a file contains data of its own. Commands appended by this program count as part
-/// of their base file instead.
-pub(super) fn has_data(path: &Path) -> bool {
-    match fs::metadata(path).map(|file| file.len()) {
-        Ok(0) => false,
-        Ok(length) if length == OUTDATED_MANIFEST_LINE.len() as u64 && is_outdated(path) => false,
-        _ => !was_appended_by_aryavarth(path),
-    }
-}
-
-fn is_outdated(path: &Path) -> bool {
-    fs::read(path).is_ok_and(|text| text == OUTDATED_MANIFEST_LINE.as_bytes())
-}
 
 /// Returns whether an RDB or append-only file contains data that was not written by Aryavarth.
 pub(super) fn was_written_by_redis(path: &Path) -> bool {

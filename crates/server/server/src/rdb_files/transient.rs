@@ -22,11 +22,10 @@ use std::{fs, io};
 
 use aryavarth::disk::{Disk, OsDisk};
 use aryavarth::{Durability, KvStore};
-use aryavarth_diagnostics::known_files::fingerprint;
+use aryavarth_diagnostics::known_files::{DURING_LOAD_FOLDER, LOAD_MARKER_FILE, fingerprint};
 use aryavarth_settings::{Bytes, Config, ConfigSources, Switch};
 
-use super::earlier_store::DURING_LOAD_FOLDER;
-use super::found::{LOAD_MARKER_FILE, LoadMarker, sync_directory};
+use super::found::{LoadMarker, sync_directory};
 use super::load::{LoadError, read_files};
 use super::save::{check_running, dump_path};
 use super::{instances, own_files};

@@ -72,7 +72,7 @@ pub fn run(
         StoreLocation::Server(endpoint) => endpoint.address.database.unwrap_or(0),
         StoreLocation::Directory(_) => 0,
     };
-    let ingest = context.open_for_ingest()?;
+    let ingest = context.open_for_ingest(None)?;
     let style = output.style();
     let mut filler = BatchWriter::new(ingest, arguments.batch, AcknowledgeMode::Nothing, output);
     filler.on_refusal = OnRejectedRecord::Skip;

@@ -65,7 +65,7 @@ fn from_file(
         }
     };
     refuse_selection(arguments, format)?;
-    let ingest = context.open_for_ingest()?;
+    let ingest = context.open_for_ingest(None)?;
     let acknowledge = AcknowledgeMode::from_arguments(arguments);
     let mut definitions = DefinitionImporter::new(arguments, arguments.db, context, output.style());
     let mut unreadable = UnreadableKeys::new(arguments.skip_unreadable, output.style());

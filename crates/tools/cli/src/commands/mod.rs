@@ -32,9 +32,10 @@ mod verify;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use aryavarth::disk::OsDisk;
 use aryavarth::{Create, Durability, KvStore, Maintenance, Options, StoreAccess};
 use aryavarth_client::{Address, NodeAddress};
-use aryavarth_diagnostics::known_files::mark_files_outdated;
+use aryavarth_diagnostics::known_files::{KnownFiles, check_offline_write, mark_files_outdated};
 
 use crate::arguments::{Arguments, Command, ConnectionArgs};
 use crate::exit::Exit;
@@ -124,7 +125,7 @@ impl Context {
     pub fn open_for_write(&self, create: Create) -> Result<Store> {
         match &self.location {
             StoreLocation::Directory(directory) => {
-                let directory = self.open(directory, create, Maintenance::OnClose)?;
+                let directory = self.open(directory, create, Maintenance::OnClose, None)?;
                 Ok(Store::Directory(Box::new(directory)))
             }
             StoreLocation::Server(endpoint) => {
@@ -139,6 +140,7 @@ impl Context {
         directory: &Path,
         create: Create,
         maintenance: Maintenance,
+        imported_rdb: Option<&Path>,
     ) -> Result<Directory> {
         // Do not create a store if `--keyspace` was given, because a new store would not contain
         // that keyspace.
@@ -146,9 +148,17 @@ impl Context {
         if create == Create::IfMissing {
             logical_backup::reject_backup_directory(directory)?;
         }
+        if matches!(KvStore::find_store_folder(&OsDisk::new(), directory), Ok(None)) {
+            check_offline_write(directory, None, imported_rdb)?;
+        }
         let options = self.read_options().create(create).maintenance(maintenance);
         let store = KvStore::open_with(directory, options)?;
         self.reject_unreplicated_write(&store)?;
+        // Compare the files only now that the store is locked, because a server would change them.
+        let known = KnownFiles::read(directory).map_err(|error| {
+            Failure::from_file_error("read the list of Redis files in", directory, &error)
+        })?;
+        check_offline_write(directory, Some(&known), imported_rdb)?;
         let selected = self.select_keyspace(store)?;
         if self.may_write() {
             self.mark_files_outdated(directory)?;
@@ -163,11 +173,13 @@ impl Context {
         let marked = mark_files_outdated(directory).map_err(|error| {
             Failure::from_file_error("mark the files for a Redis in", directory, &error)
         })?;
-        for file in marked {
+        if !marked.is_empty() {
+            let names: Vec<String> = marked.iter().map(|file| file.display().to_string()).collect();
             let text = format!(
-                "{} is now marked as outdated, because this command does not update it: to save the \
-                 data again, start the server and stop it with SHUTDOWN SAVE",
-                file.display()
+                "this command changes only the store, so its copies in Redis format were marked as \
+                 outdated ({}). Aryavarth does not need them. If Redis or a backup script does, \
+                 start the server and stop it with SHUTDOWN SAVE, which writes new ones",
+                names.join(", ")
             );
             crate::failure::warn(self.style, Exit::Io, &text);
         }
@@ -204,10 +216,13 @@ impl Context {
     }
 
     /// Opens the store for bulk loading. A local store runs background maintenance during the load.
-    pub fn open_for_ingest(&self) -> Result<IngestTarget> {
+    /// `imported_rdb` is the source of the data if that is an RDB file, which may be in the store's
+    /// own directory.
+    pub fn open_for_ingest(&self, imported_rdb: Option<&Path>) -> Result<IngestTarget> {
         match &self.location {
             StoreLocation::Directory(directory) => {
-                let directory = self.open(directory, Create::IfMissing, Maintenance::Background)?;
+                let directory =
+                    self.open(directory, Create::IfMissing, Maintenance::Background, imported_rdb)?;
                 Ok(IngestTarget::for_directory(directory))
             }
             StoreLocation::Server(endpoint) => open_server_ingest(endpoint),

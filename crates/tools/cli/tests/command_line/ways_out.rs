@@ -351,7 +351,10 @@ fn check_all_ways(sizes: &[Size]) {
 fn a_server_starts_beside_the_rdb_file_that_was_imported() {
     let place = TestDir::new();
     place.text(&["set", "own", "1"]);
-    place.write("store/dump.rdb", b"REDIS0010\0\x05there\x012\xff\0\0\0\0\0\0\0\0");
+    place.write("store/dump.rdb", RDB_WITH_ONE_KEY);
+    place.text(&["import", "store/dump.rdb"]);
+    // A new copy of a file that is already known must be recorded too.
+    fs::rename(place.write("copy.rdb", RDB_WITH_ONE_KEY), place.path("store/dump.rdb")).unwrap();
     place.text(&["import", "store/dump.rdb"]);
     let mut node = Node::start(place);
     assert_eq!(bytes(run(&mut node.client, "GET own")), b"1");
@@ -383,9 +386,59 @@ fn an_offline_write_marks_the_files_for_a_redis_as_outdated() {
         assert_outdated(true);
         assert_eq!(serve_and_count(), Some(keys));
     }
-    place.write("store/dump.rdb", "a file that an operator has put back");
-    place.run(&["set", "c", "3"]).success();
-    assert!(place.path("store/dump.rdb").exists());
+}
+
+const RDB_WITH_ONE_KEY: &[u8] = b"REDIS0010\0\x05there\x012\xff\0\0\0\0\0\0\0\0";
+
+/// Asserts that every command that writes is refused without adding or renaming a file, and returns
+/// the last command that the hint suggests.
+fn assert_offline_writes_refused(place: &TestDir) -> String {
+    let names = || Vec::from_iter(place.store().read_dir().unwrap().map(|it| it.unwrap().path()));
+    let before = names();
+    place.write("b.tsv", "b\t2\n");
+    place.write("b.rdb", RDB_WITH_ONE_KEY);
+    for write in ["rm a", "import b.tsv", "import b.rdb", "keyspaces create k", "keyspaces drop k"]
+    {
+        place.run(&Vec::from_iter(write.split(' '))).code(14);
+    }
+    let refused = place.run(&["set", "refused", "1"]).code(14);
+    assert_eq!(names(), before);
+    let message = String::from_utf8_lossy(&refused.get_output().stderr);
+    message.rsplit('`').nth(1).unwrap().to_owned()
+}
+
+#[test]
+fn an_offline_write_is_refused_until_changed_redis_files_are_loaded_or_set_aside() {
+    let place = TestDir::new();
+    let serve_and_count = || {
+        let (server, mut client, _) = start_server(&place, &["--appendonly", "no"]);
+        eventually("the load", || !client.query(&["DBSIZE"]).unwrap().has_error());
+        let keys = run(&mut client, "DBSIZE").as_u64();
+        run(&mut client, "SAVE");
+        assert_eq!(server.terminate(), Some(0));
+        keys
+    };
+    place.write("store/dump.rdb", RDB_WITH_ONE_KEY);
+    assert_offline_writes_refused(&place);
+    assert_eq!(serve_and_count(), Some(1));
+    let backup = place.read("store/dump.rdb");
+    place.run(&["set", "a", "1"]).success();
+    assert_eq!(serve_and_count(), Some(2));
+
+    let changes: [&dyn Fn(); 3] = [
+        &|| _ = place.write("store/dump.rdb", &backup),
+        &|| _ = place.write("store/appendonlydir/appendonly.aof.1.base.rdb", RDB_WITH_ONE_KEY),
+        &|| fs::remove_file(place.path("store/dump.rdb")).unwrap(),
+    ];
+    for (keys, change) in (3_u64..).zip(changes) {
+        change();
+        let set_aside = assert_offline_writes_refused(&place);
+        assert_cmd::Command::new("sh").args(["-c", &set_aside]).assert().success();
+        place.text(&["set", &keys.to_string(), "1"]);
+        assert_eq!(serve_and_count(), Some(keys));
+    }
+    place.write("store/loading-redis-data", "");
+    assert!(assert_offline_writes_refused(&place).ends_with(" serve"));
 }
 
 #[test]

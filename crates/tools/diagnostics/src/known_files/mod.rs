@@ -10,6 +10,8 @@
 //! is unchanged.
 #![allow(clippy::disallowed_methods, reason = "the engine does not know these files")]
 
+mod contents;
+mod offline_write;
 mod outdated;
 mod stamp;
 
@@ -23,6 +25,8 @@ use aryavarth::disk::OsDisk;
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
+pub use self::contents::{AOF_CHUNK_ANNOTATION, has_data, list_append_only_files};
+pub use self::offline_write::check_offline_write;
 pub use self::outdated::{
     OUTDATED_MANIFEST_LINE, mark_files_outdated, mark_manifest_outdated, outdated_file_path,
 };
@@ -33,6 +37,10 @@ use crate::rdb_header::RdbOriginHeader;
 /// store's data. It is created at shutdown, and removed by the next startup or the next write from
 /// the command-line tool.
 pub const HANDOVER_MARKER: &str = "handed-over-to-redis";
+/// Name of the marker file that exists while a load of Redis files is unfinished.
+pub const LOAD_MARKER_FILE: &str = "loading-redis-data";
+/// Name of the folder that holds the previous store while Redis files are loaded in its place.
+pub const DURING_LOAD_FOLDER: &str = "segments-during-load";
 pub const LIST_FILE_NAME: &str = "known-files";
 const ANCHOR: &str = "known-files.anchor";
 /// Number of bytes from each end of a file that are hashed into its fingerprint. For an RDB file,
@@ -228,6 +236,21 @@ impl KnownFiles {
             Some(_) => Ok(()),
             None => self.add(file, file, relation),
         }
+    }
+
+    /// Records that the store contains the data of `file`, even if the file is a new copy of one
+    /// that is already on the list.
+    pub fn record_superseded(&mut self, file: &Path) -> io::Result<()> {
+        self.add(file, file, FileProvenance::Superseded)
+    }
+
+    /// Returns whether an operator or Redis has added or overwritten `file` since the store last
+    /// saw it. A copy of the file that was saved at shutdown does not count, because it has the
+    /// same data as the store.
+    fn is_put_back(&self, file: &Path) -> bool {
+        let Some(entry) = self.entry(file) else { return true };
+        let handover = fs::read_to_string(self.directory.join(HANDOVER_MARKER)).unwrap_or_default();
+        self.is_rewritten(file) && handover.lines().last() != Some(entry.fingerprint.as_str())
     }
 
     /// Renames a file written by the store to `target`, and updates the known-files list.

@@ -7,7 +7,7 @@ use std::io::{self, ErrorKind, Write};
 use std::path::{Path, PathBuf};
 
 use super::{
-    FileProvenance, HANDOVER_MARKER, KnownFiles, remove_export_complete_marker, sync_parent,
+    FileProvenance, FileStamp, KnownFiles, remove_export_complete_marker, sync_parent,
     write_atomically,
 };
 
@@ -51,21 +51,20 @@ fn overwrite(path: &Path, text: &str) -> io::Result<()> {
 /// returns their current paths. Call this, with the store locked, before writing to the store
 /// offline.
 ///
-/// Files that an operator has added since are left alone, because the next server startup decides
-/// whether to load them.
+/// A file that an operator has added since, in order to import it, is left alone.
 pub fn mark_files_outdated(directory: &Path) -> io::Result<Vec<PathBuf>> {
     let mut known = KnownFiles::read(directory)?;
-    let handover = fs::read_to_string(directory.join(HANDOVER_MARKER)).unwrap_or_default();
+    let mut superseded = known.list.entries.clone();
+    superseded.retain(|entry| {
+        let file = directory.join(&entry.name);
+        entry.relation != FileProvenance::Ignored
+            && known.entry(&file) == Some(entry)
+            && !known.is_put_back(&file)
+    });
     remove_export_complete_marker(directory)?;
     let mut marked = Vec::new();
-    for entry in &known.list.entries {
+    for entry in &superseded {
         let file = directory.join(&entry.name);
-        let has_all_data = handover.lines().last() == Some(entry.fingerprint.as_str());
-        let is_put_back =
-            known.entry(&file) != Some(entry) || known.is_rewritten(&file) && !has_all_data;
-        if is_put_back || entry.relation == FileProvenance::Ignored {
-            continue;
-        }
         if known.file_names().iter().any(|names| entry.name == Path::new(&names.rdb)) {
             marked.push(set_aside(&file, entry.may_be_backup)?);
         } else if let Some(manifest) = manifest_of(&file)
@@ -75,6 +74,11 @@ pub fn mark_files_outdated(directory: &Path) -> io::Result<Vec<PathBuf>> {
         }
     }
     if !marked.is_empty() {
+        // Without the handover marker, an identical copy of an append-only file would otherwise
+        // look as if it had been put back.
+        for entry in known.list.entries.iter_mut().filter(|entry| superseded.contains(entry)) {
+            entry.stamp = FileStamp::from_path(&directory.join(&entry.name));
+        }
         known.remove_missing_files();
         match known.write() {
             // Tolerate a full volume, so that keys can still be deleted to free space. The next

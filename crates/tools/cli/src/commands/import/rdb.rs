@@ -54,8 +54,12 @@ pub fn run(
     // empty store.
     let first = rdb.read_item().map_err(fail)?;
     let acknowledge = AcknowledgeMode::from_arguments(arguments);
+    let path = match &arguments.file {
+        Some(FileArg::File(path)) => Some(path.as_path()),
+        _ => None,
+    };
     let mut filler =
-        BatchWriter::new(context.open_for_ingest()?, arguments.batch, acknowledge, output);
+        BatchWriter::new(context.open_for_ingest(path)?, arguments.batch, acknowledge, output);
     filler.on_refusal = OnRejectedRecord::Skip;
     let pattern = arguments.pattern.as_ref().map(|text| Pattern::new(text.as_encoded_bytes()));
     let mut loader = Loader {
@@ -75,7 +79,7 @@ pub fn run(
         _ => failure.with_partial_progress(&part),
     })?;
     if let StoreLocation::Directory(directory) = context.location()
-        && let Some(FileArg::File(file)) = &arguments.file
+        && let Some(file) = path
     {
         mark_rdb_superseded(directory, file)?;
     }
