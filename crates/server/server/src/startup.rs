@@ -171,11 +171,11 @@ impl RunningServer {
             None => {
                 closed?;
                 backed_up.map_err(Error::FinalBackup)?;
-                saved.map_err(|error| {
-                    Error::OldData(format!(
-                        "the store has all data, but the files for a Redis were not saved: {error}"
-                    ))
-                })
+                let consequence = match self.server.transience.is_transient() {
+                    true => "the last writes were not saved, and persistence is disabled",
+                    false => "the store has all data, but the files for a Redis were not saved",
+                };
+                saved.map_err(|error| Error::OldData(format!("{consequence}: {error}")))
             }
         }
     }

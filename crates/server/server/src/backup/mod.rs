@@ -133,17 +133,31 @@ impl BackupThreads {
     pub fn finish(self, server: &Server) -> Result<()> {
         self.fulls.join().expect("the thread does not panic");
         let logs = self.logs.join().expect("the thread does not panic");
-        // A final upload is unnecessary in a cluster, where the next leaders continue the backup.
-        // It is also unnecessary during the initial data load, when no write has been acknowledged
-        // yet.
-        let is_first_load = server.loading.is_active() && !server.loading.is_replacing();
-        if server.cluster.is_some() || is_first_load {
+        if server.cluster.is_some() {
+            warn_of_pending_changes();
+            return Ok(());
+        }
+        // During the initial data load, no write has been acknowledged yet.
+        if server.loading.is_active() && !server.loading.is_replacing() {
             return Ok(());
         }
         self.destination.is_final_round.store(true, Ordering::Relaxed);
         final_round::finish_backup(&self.destination, server, logs)
             .inspect_err(|error| tracing::error!(%error, "final backup failed"))
     }
+}
+
+/// Reports that a stopping cluster node leaves the most recent changes to the next leaders.
+///
+/// The node cannot complete the backup itself, because an upload needs both the leadership and a
+/// quorum, and other nodes may accept more writes. It cannot fail either, because it does not know
+/// whether this is a rolling restart or the whole cluster is stopping.
+fn warn_of_pending_changes() {
+    tracing::warn!(
+        "the backup may lack the last writes until a leader uploads them: if you are stopping all \
+         nodes, keep their data directories unless `aryavarth backups URL` shows a restorable time \
+         after your last write"
+    );
 }
 
 fn now() -> u64 {

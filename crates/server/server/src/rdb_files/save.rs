@@ -48,19 +48,30 @@ pub(crate) enum ShutdownBehavior {
 
 /// An error that prevented a new RDB file from being written.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot write {}: {source}; {}", path.display(), remedy(source))]
+#[error("cannot write {}: {source}; {}{retry}", path.display(), remedy(source))]
 struct SaveError {
     path: PathBuf,
     source: io::Error,
+    retry: &'static str,
 }
 
 fn remedy(error: &io::Error) -> &'static str {
     match error.kind() {
         ErrorKind::StorageFull | ErrorKind::QuotaExceeded => {
             "enlarge the volume, remove any folders `segments-before-redis-*` and `redis-originals`, \
-             or set `keep-replaced-data no`, and then send SAVE"
+             or set `keep-replaced-data no`"
         }
-        _ => "correct that, and then send SAVE",
+        _ => "correct that",
+    }
+}
+
+/// Returns the end of the message for a failed save, which tells the operator how to repeat it.
+fn retry_advice(server: &Server) -> &'static str {
+    match server.data.shutdown_signal().is_requested() {
+        false => ", and then send SAVE",
+        // A transient store does not outlive the process, so there is nothing left to save.
+        true if server.transience.is_transient() => "",
+        true => ", and then start the server again and stop it with SHUTDOWN SAVE",
     }
 }
 
@@ -191,7 +202,7 @@ fn replace_file(server: &Server, at_shutdown: ShutdownBehavior) -> CommandResult
             true => io::Error::new(ErrorKind::StorageFull, "the disk is full"),
             false => source,
         };
-        CommandError::from_reason(SaveError { path, source })
+        CommandError::from_reason(SaveError { path, source, retry: retry_advice(server) })
     })
 }
 

@@ -400,6 +400,15 @@ fn a_shutdown_fails_if_the_last_changes_cannot_be_backed_up() {
     bucket.inspect(&[], |it| assert_replies(it, &[("GET a", "1")]));
 }
 
+#[test]
+fn a_stopping_node_warns_that_the_backup_may_lack_the_last_writes() {
+    let bucket = Bucket::new();
+    let settings = bucket.settings(&["--replicated"]);
+    let cluster = TestCluster::new_unstarted(1, None).with_args(settings).start_all();
+    connect(&cluster, 0).query(&["SHUTDOWN"]).unwrap_err();
+    cluster.await_log(0, "the backup may lack the last writes", 1);
+}
+
 /// Appends to 20 lists in round-robin order, so that a lost or duplicated change shows up in their
 /// lengths.
 fn push(cluster: &TestCluster, writes: usize) {

@@ -136,7 +136,7 @@ fn a_seed_after_a_failed_save_replaces_the_data_only_if_the_operator_confirms() 
     let service = Service::start_with_redis_options(path, &[]);
     let () = connect_when_loaded(&service).set("own", 2).unwrap();
     block_saves(path);
-    assert!(service.stop().unwrap_err().to_string().contains("then send SAVE"));
+    assert!(service.stop().unwrap_err().to_string().contains("start the server again"));
     allow_saves(path);
     copy_seed();
     let refusal = Service::open_in(path, redis_config_sources(), &[]).err().unwrap().to_string();
