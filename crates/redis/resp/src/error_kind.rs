@@ -116,7 +116,7 @@ pub enum ErrorReason {
     QueueingFailed,
     /// A search has exceeded its timeout.
     SearchTimeout,
-    /// The command did not run because its shard has no leader.
+    /// The command did not run because its shard, or the replicated server, has no leader.
     NoLeader,
     /// The name of a search index is in use by a different index.
     IndexNameTaken,
@@ -174,6 +174,7 @@ impl ErrorReason {
             text if text.starts_with("ERR wrong number") => ErrorReason::InvalidSyntax,
             text if text.starts_with("ERR unknown command") => ErrorReason::UnknownCommand,
             text if text.starts_with("CLUSTERDOWN No leader") => ErrorReason::NoLeader,
+            text if text.starts_with("MASTERDOWN No leader") => ErrorReason::NoLeader,
             text if text.starts_with("ERR another index has the name") => {
                 ErrorReason::IndexNameTaken
             }

@@ -83,7 +83,8 @@ pub struct InitArgs {
     /// Number of copies of the data [default: 3]
     #[arg(long, value_name = "N", value_parser = ["1", "3", "5"])]
     pub replication_factor: Option<String>,
-    /// How long to wait for the other nodes to join; they keep trying after that
+    /// How long to wait for the other nodes to join and receive their replicas; they keep trying
+    /// after that
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_duration)]
     pub within: Duration,
 }

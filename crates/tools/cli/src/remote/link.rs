@@ -7,7 +7,7 @@ use aryavarth_client::{
     Connection, ConnectionError, Info, LeaderRetryTimer, LoginCredentials, NodeAddress,
     RedirectTracker, Stream, parse_moved_target,
 };
-use aryavarth_resp::{Command, ErrorReason, ErrorReply, Value, cmd};
+use aryavarth_resp::{Command, ErrorKind, ErrorReason, ErrorReply, Value, cmd};
 
 use super::dialect::{CliFlavor, print_error_line};
 use super::endpoint::{DisconnectPolicy, Endpoint, Protocol};
@@ -259,7 +259,12 @@ impl ServerConnection {
         let mut wait = LeaderRetryTimer::new(self.endpoint.timeout);
         loop {
             match self.query_leader(command, effect)? {
-                Value::Error(error) if lacks_leader(&error) && wait.wait_for_retry() => {}
+                Value::Error(error) if lacks_leader(&error) && wait.wait_for_retry() => {
+                    // A node of a replicated server closes the connection after this error.
+                    if error.kind() == ErrorKind::MasterDown {
+                        self.reconnect()?;
+                    }
+                }
                 value => return Ok(value),
             }
         }

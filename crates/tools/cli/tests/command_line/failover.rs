@@ -78,6 +78,21 @@ fn commands_for_keys_wait_for_an_election() {
 }
 
 #[test]
+fn a_write_and_a_restore_wait_for_the_leader_of_a_replicated_server() {
+    let node = FakeServer::start();
+    node.set_extra_info("aryavarth_version:0.1.0\r\naryavarth_mode:replicated\r\n");
+    node.inject_fault("SET", 0, Fault::RefusesOnce("MASTERDOWN No leader: no majority"));
+    run(&node, "set key new").success();
+
+    let backup = crate::TestDir::new();
+    backup.text(&["set", "key", "old"]);
+    node.inject_fault("REPLACEDATA", 0, Fault::RefusesOnce("TRYAGAIN no leader"));
+    // The fake server does not implement restores, so it rejects the second attempt permanently.
+    let restore = format!("restore --replace {}", backup.store().display());
+    run(&node, &restore).code(14).stderr(contains("unknown command"));
+}
+
+#[test]
 fn the_wait_for_a_leader_ends() {
     let nodes = cluster();
     nodes.iter().for_each(|node| node.inject_fault("GET", 0, Fault::Refuses(NO_LEADER)));

@@ -11,7 +11,8 @@ use crate::failure::{Failure, Result};
 use crate::json_encoding::format_key_for_message;
 use crate::progress::{Progress, Unit};
 use crate::remote::{
-    CommandAccess, Endpoint, ServerConnection, databases, search_indexes, unexpected_reply_error,
+    CommandAccess, Endpoint, ServerConnection, databases, failure_from_reply,
+    retry_across_failovers, search_indexes, unexpected_reply_error,
 };
 
 /// Maximum payload of one request, in bytes. Every server accepts this size, because its limits
@@ -20,6 +21,8 @@ const BATCH: usize = 1000 << 10;
 /// Minimum reply timeout. It is long because the final request waits until every shard has the new
 /// data.
 const TIMEOUT: Duration = Duration::from_secs(3600);
+
+const INTERRUPTED_HINT: &str = "the server keeps its old data: run this command again";
 
 /// What a restore does if the destination server already contains data.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -71,8 +74,16 @@ impl DatasetReplacement {
         unreadable: &UnreadableKeys,
     ) -> Result<DatasetReplacement> {
         let mut link = endpoint.connect()?;
-        link.set_timeout(Some(endpoint.timeout.max(TIMEOUT)));
-        link.query(&cmd("REPLACEDATA").arg("BEGIN"), CommandAccess::Reads)?;
+        // Beginning needs a leader for every shard and for the topology. A failed attempt changes
+        // no data, so it can be repeated after an election.
+        let timeout = Some(endpoint.timeout.max(TIMEOUT));
+        retry_across_failovers(&mut link, |link, _| {
+            link.set_timeout(timeout);
+            match link.try_query(&cmd("REPLACEDATA").arg("BEGIN"), CommandAccess::Reads)? {
+                Value::Error(error) => Err(failure_from_reply(&error, link.endpoint())),
+                _ => Ok(()),
+            }
+        })?;
         // Check for existing data now that client writes are blocked, so that the check cannot race
         // with them.
         old.check(endpoint)?;
@@ -124,7 +135,8 @@ impl DatasetReplacement {
                 let step = if parts.peek().is_some() { "PART" } else { "TRY" };
                 reply = self
                     .link
-                    .query(&cmd("REPLACEDATA").arg(step).arg(part), CommandAccess::Reads)?;
+                    .query(&cmd("REPLACEDATA").arg(step).arg(part), CommandAccess::Reads)
+                    .map_err(|it| it.with_hint_for(Exit::Unreachable, INTERRUPTED_HINT))?;
             }
             self.record_rejected_keys(reply)?;
             self.sent += self.batch.len() as u64;

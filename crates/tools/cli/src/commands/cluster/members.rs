@@ -1,6 +1,6 @@
 //! The subcommands that change a cluster's membership, leadership and replication.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use aryavarth_client::NodeAddress;
 use aryavarth_resp::{Command, Value, cmd};
@@ -24,7 +24,10 @@ use crate::remote::{CommandAccess, Endpoint, ServerConnection};
 /// Polling interval while waiting for a cluster operation to finish.
 const INTERVAL: Duration = Duration::from_millis(500);
 
-/// Runs `cluster init`, which bootstraps a cluster and waits for its nodes to join.
+/// Runs `cluster init`, which bootstraps a cluster and waits for its nodes to join and receive
+/// their replicas. Until then, a write is stored on one node only, and the others may not know the
+/// leader.
+#[expect(clippy::disallowed_methods, reason = "a timeout of a client is no part of the store")]
 pub(super) fn init(arguments: &InitArgs, context: &Context, output: &mut Output) -> Result<()> {
     let mut link = connect(context)?;
     let mut command = cmd("CLUSTER").arg("INIT");
@@ -37,18 +40,30 @@ pub(super) fn init(arguments: &InitArgs, context: &Context, output: &mut Output)
     let Value::Integer(listed) = link.query(&command, CommandAccess::Writes)? else {
         return Err(Failure::new(Exit::Io, "unexpected reply to CLUSTER INIT"));
     };
-    for _ in 0..=arguments.within.as_millis().div_ceil(INTERVAL.as_millis()) {
-        let nodes = fetch_status(&mut link).map_or(Vec::new(), |status| status.nodes);
-        let active = nodes.iter().filter(|node| node.state == "active").count() as u64;
-        if active >= listed.unsigned_abs() {
-            let text = format!(
-                "cluster founded with {}; {} shows when all replicas are copied",
-                pluralize(active, "node"),
-                show_status(context)
-            );
-            return output.print_result(&json!({"nodes": active}), &text);
+    let mut joined = None;
+    let begun = Instant::now();
+    loop {
+        if let Ok(status) = fetch_status(&mut link) {
+            let active = status.nodes.iter().filter(|node| node.state == "active").count() as u64;
+            joined = (active >= listed.unsigned_abs()).then_some(active);
+            if joined.is_some() && status.is_stable() {
+                let text = format!("cluster founded with {}", pluralize(active, "node"));
+                return output.print_result(&json!({"nodes": active}), &text);
+            }
+        }
+        if begun.elapsed() >= arguments.within {
+            break;
         }
         std::thread::sleep(INTERVAL);
+    }
+    // Copying the data of an existing server may legitimately take longer than `--within`.
+    if let Some(active) = joined {
+        let text = format!(
+            "cluster founded with {}, but its replicas are still being copied; {} shows when that is done",
+            pluralize(active, "node"),
+            show_status(context)
+        );
+        return output.print_result(&json!({"nodes": active}), &text);
     }
     let text = format!(
         "the cluster is founded, but not all nodes have joined within {:?}. They keep trying: see their \
