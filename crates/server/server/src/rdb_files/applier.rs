@@ -34,16 +34,35 @@ const TRANSIENT_ERRORS: [ErrorKind; 11] = [
 ];
 
 /// A replayed command that the server has rejected.
+#[derive(Debug)]
 pub(crate) struct RejectedCommand {
     /// The command's offset in its file or stream.
     pub offset: u64,
+    pub kind: ErrorKind,
     pub error: String,
 }
 
 impl RejectedCommand {
+    /// Classifies the first error in the reply to a command or transaction, if there is one.
+    pub fn from_reply(offset: u64, reply: &Value) -> Option<RejectedCommand> {
+        let error = first_error(reply)?;
+        Some(RejectedCommand { offset, kind: ErrorKind::from_root_cause(&error), error })
+    }
+
+    /// Describes a command or value that was not sent, because the server can never accept it.
+    pub fn unsupported(offset: u64, error: String) -> RejectedCommand {
+        RejectedCommand { offset, kind: ErrorKind::Generic, error }
+    }
+
+    /// Returns whether the disk or the index is full. `OOM` cannot refer to `maxmemory`, which does
+    /// not apply to replayed commands.
+    pub fn is_out_of_space(&self) -> bool {
+        matches!(self.kind, ErrorKind::DiskFull | ErrorKind::OutOfMemory)
+    }
+
     /// Returns whether the command would be rejected again if it were retried.
     pub fn is_permanent(&self) -> bool {
-        is_permanent_error(ErrorKind::from_root_cause(&self.error))
+        is_permanent_error(self.kind)
     }
 }
 
@@ -83,8 +102,7 @@ impl CommandSink for ThisServer {
         let mut refused = Vec::new();
         while self.sent.len() > in_flight {
             for offset in self.sent.pop_front().unwrap_or_default() {
-                let error = first_error(&self.connection.receive()?);
-                refused.extend(error.map(|error| RejectedCommand { offset, error }));
+                refused.extend(RejectedCommand::from_reply(offset, &self.connection.receive()?));
             }
         }
         Ok(refused)

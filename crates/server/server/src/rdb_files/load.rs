@@ -21,7 +21,7 @@ use aryavarth_settings::{Config, Switch};
 use aryavarth_types::append_only::{AofCommandReader, AofReadError};
 use aryavarth_types::rdb::{RdbError, RdbItem, RdbReader, is_rdb_file};
 
-use super::applier::{CommandApplier, rdb_item_to_commands, spool_file_factory};
+use super::applier::{CommandApplier, RejectedCommand, rdb_item_to_commands, spool_file_factory};
 use super::found::RedisFilesToLoad;
 use super::indexes::{IndexFlushDetector, drop_indexes_except};
 use super::recent_keys::RecentKeys;
@@ -50,8 +50,8 @@ pub enum LoadError {
              BGREWRITEAOF, or after a crash; use the folder `segments` of that server, or remove \
              the first line to lose these writes", path.display())]
     Outdated { path: PathBuf },
-    #[error("cannot load {} at offset {offset}: {detail}; {}", path.display(), after_refusal(detail))]
-    Refused { path: PathBuf, offset: u64, detail: String },
+    #[error("cannot load {} at offset {offset}: {detail}; {}", path.display(), after_refusal(*kind))]
+    Refused { path: PathBuf, offset: u64, kind: ErrorKind, detail: String },
     #[error("another server loads the data of Redis in {}: wait for it, or stop it", path.display())]
     Locked { path: PathBuf },
     #[error("{} has a reserved name, but other content: move it elsewhere", path.display())]
@@ -81,8 +81,8 @@ fn ways_out(error: &RdbError) -> &'static str {
 
 /// Returns advice for a rejected command. Skipping is not suggested if the store is out of space,
 /// because it would not help.
-fn after_refusal(error: &str) -> &'static str {
-    match ErrorKind::from_root_cause(error) {
+fn after_refusal(kind: ErrorKind) -> &'static str {
+    match kind {
         ErrorKind::DiskFull => {
             "enlarge the volume, or remove what earlier loads have kept: the folders \
              `segments-before-redis-*` and `redis-originals`. If the files replace a store that you no \
@@ -319,7 +319,12 @@ impl Loader<'_> {
     }
 
     fn refused(&self, offset: u64, detail: String) -> LoadError {
-        LoadError::Refused { path: self.path.clone(), offset, detail }
+        self.rejection_error(RejectedCommand::unsupported(offset, detail))
+    }
+
+    fn rejection_error(&self, command: RejectedCommand) -> LoadError {
+        let RejectedCommand { offset, kind, error } = command;
+        LoadError::Refused { path: self.path.clone(), offset, kind, detail: error }
     }
 
     /// Runs the commands of an append-only file. The last one may be truncated, as after a power
@@ -338,7 +343,7 @@ impl Loader<'_> {
             if let Some(kept) = kept_indexes {
                 self.flush(0)?;
                 drop_indexes_except(self.server, &kept)
-                    .map_err(|error| self.refused(offset, error.to_string()))?;
+                    .map_err(|error| wrong(&self.path, io::Error::other(error.to_string())))?;
             }
             match added {
                 Ok(0) => break,
@@ -377,7 +382,7 @@ impl Loader<'_> {
         let refused = self.applier.flush(in_flight).map_err(|source| wrong(&self.path, source))?;
         for command in self.keys.annotate_rejections(refused, in_flight) {
             let is_lasting = command.is_permanent();
-            let error = self.refused(command.offset, command.error);
+            let error = self.rejection_error(command);
             if is_lasting { self.skip(error)? } else { return Err(error) }
         }
         Ok(())

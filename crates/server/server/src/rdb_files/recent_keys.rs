@@ -94,7 +94,7 @@ mod tests {
             let value = RdbValue::Object(Object::String(Vec::new()));
             Box::new(RdbEntry { key: key.into(), value, expires_at: None })
         };
-        let refused = |offset| RejectedCommand { offset, error: "ERR too long".to_owned() };
+        let refused = |offset| RejectedCommand::unsupported(offset, "ERR too long".to_owned());
         let mut keys = RecentKeys::default();
         keys.record_item(1, &RdbItem::Database(3));
         keys.record_item(2, &RdbItem::Entry(entry("whole")));

@@ -58,6 +58,26 @@ const BUSY: CommandError =
 const ENDED: CommandError =
     CommandError::text("ERR The replacement of the data has ended; the old data stays");
 
+/// The reason why the staged data could not be committed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ReplacementCommitError {
+    #[error(
+        "MISCONF disk full: the new data needs {missing_bytes} more bytes to replace the old data, which stays"
+    )]
+    NoRoom { missing_bytes: u64 },
+    #[error(transparent)]
+    Other(#[from] CommandError),
+}
+
+impl From<ReplacementCommitError> for CommandError {
+    fn from(error: ReplacementCommitError) -> CommandError {
+        match error {
+            ReplacementCommitError::NoRoom { .. } => CommandError::new(error.to_string()),
+            ReplacementCommitError::Other(error) => error,
+        }
+    }
+}
+
 /// Creates the state of a new replacement, with a random id.
 pub(crate) fn new_staged_dataset() -> Arc<StagedDataset> {
     Arc::new(StagedDataset::new(aryavarth_keyspace::random::random()))
@@ -122,7 +142,7 @@ pub(crate) fn commit(
     server: &Arc<Server>,
     staging: &StagedDataset,
     mut heartbeat: impl FnMut(),
-) -> CommandResult {
+) -> Result<(), ReplacementCommitError> {
     let marked = mark_committed(server, staging);
     staging.end();
     marked?;
@@ -130,15 +150,19 @@ pub(crate) fn commit(
     if await_end(server, staging, &mut heartbeat) {
         return Ok(());
     }
-    Err(CommandError::text("UNKNOWN The server stops; its next start completes the replacement"))
+    Err(CommandError::text("UNKNOWN The server stops; its next start completes the replacement")
+        .into())
 }
 
-fn mark_committed(server: &Arc<Server>, staging: &StagedDataset) -> CommandResult {
+fn mark_committed(
+    server: &Arc<Server>,
+    staging: &StagedDataset,
+) -> Result<(), ReplacementCommitError> {
     if staging.has_ended() {
-        return Err(ENDED);
+        return Err(ENDED.into());
     }
     if staging.buffered_bytes() > 0 {
-        return Err(CommandError::text("ERR a PART has no ADD; the old data stays"));
+        return Err(CommandError::text("ERR a PART has no ADD; the old data stays").into());
     }
     let old = ReplacementMarker::for_this_node(
         server.cluster.as_deref(),
@@ -155,23 +179,21 @@ fn mark_committed(server: &Arc<Server>, staging: &StagedDataset) -> CommandResul
         CommandError::new(format!(
             "UNKNOWN The commit has failed, so the server has all old data or all new data: {error}"
         ))
+        .into()
     })
 }
 
 /// Checks that the disk has room to rewrite the largest value and to store the change stream
 /// records. Clients cannot free any space once the replacement has committed.
-fn check_room(data: &Data, staging: &StagedDataset) -> CommandResult {
+fn check_room(data: &Data, staging: &StagedDataset) -> Result<(), ReplacementCommitError> {
     let is_recorded_here = data.change_stream().is_some() && !data.is_sharded();
     let recorded = if is_recorded_here { staging.total_bytes() } else { 0 };
     let needed = staging.max_command_size() + recorded;
-    let free = data.disk_space()?.free;
+    let free = data.disk_space().map_err(CommandError::from)?.free;
     if needed <= free {
         return Ok(());
     }
-    Err(CommandError::new(format!(
-        "MISCONF disk full: the new data needs {} more bytes to replace the old data, which stays",
-        needed - free
-    )))
+    Err(ReplacementCommitError::NoRoom { missing_bytes: needed - free })
 }
 
 fn compile(config: &LiveConfig, staging: &StagedDataset) -> Result<Catalog, CommandError> {

@@ -94,6 +94,7 @@ fn replace_data(
     }
     cx.offload_and_reply_ok(reply, move |server| {
         replacement::commit(server, &staging, || ())
+            .map_err(CommandError::from)
             .inspect_err(|_| replacement::abort(server, &staging))
     })
 }

@@ -18,9 +18,7 @@ use aryavarth_write_path::EncodedCommands;
 
 use super::leaders::{ShardLeaders, TIMEOUT};
 use crate::proxy::{ForwardedRequests, RetrySafety, forward};
-use crate::rdb_files::{
-    CommandSink, LoopbackConnection, RejectedCommand, connect_to_self, first_error,
-};
+use crate::rdb_files::{CommandSink, LoopbackConnection, RejectedCommand, connect_to_self};
 use crate::server::Server;
 
 /// Maximum number of commands in one transaction. Transactions are also limited to `MAX_BYTES`, and
@@ -96,7 +94,7 @@ impl<'s> ShardedDestination<'s> {
         // Validate the command here, because the leaders trust this node and cannot tell that it
         // came from a replication source.
         if let Some(Err(error)) = spec.map(|spec| spec.check_replayable()) {
-            self.refused.push(RejectedCommand { offset, error });
+            self.refused.push(RejectedCommand::unsupported(offset, error));
             return Ok(());
         }
         let slots = spec
@@ -145,8 +143,7 @@ impl<'s> ShardedDestination<'s> {
             }
             (_, None) => {
                 self.own.send(packed)?;
-                let error = first_error(&self.own.receive()?);
-                self.refused.extend(error.map(|error| RejectedCommand { offset, error }));
+                self.refused.extend(RejectedCommand::from_reply(offset, &self.own.receive()?));
             }
         }
         Ok(())
@@ -181,10 +178,7 @@ impl<'s> ShardedDestination<'s> {
                     single => std::slice::from_ref(single),
                 };
                 self.refused.extend(numbers.iter().zip(replies).filter_map(|(number, reply)| {
-                    Some(RejectedCommand {
-                        offset: units[*number].offset,
-                        error: first_error(reply)?,
-                    })
+                    RejectedCommand::from_reply(units[*number].offset, reply)
                 }));
                 numbers.iter().for_each(|number| is_done[*number] = true);
                 deadline = clock::monotonic_now() + TIMEOUT;
@@ -212,7 +206,7 @@ impl<'s> ShardedDestination<'s> {
             if slots.owner_of(unit.slots.1) != shard {
                 let error =
                     "ERR a command has keys in several shards, and needs a replicated server";
-                self.refused.push(RejectedCommand { offset: unit.offset, error: error.to_owned() });
+                self.refused.push(RejectedCommand::unsupported(unit.offset, error.to_owned()));
                 is_done[number] = true;
                 continue;
             }

@@ -44,8 +44,8 @@ pub(super) enum ReplicationFailure {
     #[error("{0}")]
     Differs(String),
     /// This server cannot currently write. Nothing after the rejected command has been applied.
-    #[error("its commands were not applied: {0}")]
-    Unable(String),
+    #[error("its commands were not applied: {}", .0.error)]
+    Unable(RejectedCommand),
     /// The disk or the index cannot hold the snapshot alongside the old data. `needed` estimates
     /// the size of the snapshot alone.
     #[error("disk or index full: its snapshot needs about {} bytes and {} entries", needed.bytes, needed.records)]
@@ -90,17 +90,6 @@ impl From<AofReadError> for ReplicationFailure {
             error => ReplicationFailure::Differs(format!("its stream cannot be read: {error}")),
         }
     }
-}
-
-/// Returns whether an error reply indicates a full disk.
-pub(super) fn is_disk_full(error: &str) -> bool {
-    ErrorKind::from_root_cause(error) == ErrorKind::DiskFull
-}
-
-/// Returns whether an error reply indicates a full disk or index. `OOM` cannot refer to
-/// `maxmemory`, which does not apply to replicated commands.
-pub(super) fn is_out_of_space(error: &str) -> bool {
-    is_disk_full(error) || ErrorKind::from_root_cause(error) == ErrorKind::OutOfMemory
 }
 
 /// Replicates from a single master, reconnecting when necessary.
@@ -149,10 +138,10 @@ pub(super) fn check_apply_result(
         |error| ReplicationFailure::Differs(format!("its commands were not applied: {error}"));
     // Report the first rejection, because it is the cause of the later ones.
     for refused in outcome.map_err(unknown)? {
-        match ErrorKind::from_root_cause(&refused.error) {
+        match refused.kind {
             _ if refused.is_permanent() => check_rejected_commands(config, &[refused])?,
             ErrorKind::OutcomeUnknown => return Err(unknown(io::Error::other(refused.error))),
-            _ => return Err(ReplicationFailure::Unable(refused.error)),
+            _ => return Err(ReplicationFailure::Unable(refused)),
         }
     }
     Ok(())
@@ -162,7 +151,7 @@ pub(super) fn check_rejected_commands(
     config: &LiveConfig,
     refused: &[RejectedCommand],
 ) -> Result<(), ReplicationFailure> {
-    for RejectedCommand { offset, error } in refused {
+    for RejectedCommand { offset, error, .. } in refused {
         if config.snapshot().skip_unreadable == Switch::No {
             return Err(ReplicationFailure::Differs(format!(
                 "this server refuses what is at offset {offset}: {error}; to go on without it, set skip-unreadable"

@@ -99,7 +99,7 @@ pub(super) fn clear_data_to_fit_snapshot(
                 .replica
                 .ledger
                 .set_pending_snapshot_position(data, ReplicationPosition::for_empty_dataset());
-            replacement::commit(server, &staging, || ())
+            replacement::commit(server, &staging, || ()).map_err(Into::into)
         });
     server.replica.ledger.clear_pending_positions();
     following.masters.lock().iter().for_each(|master| master.status.lock().offset = None);

@@ -17,11 +17,11 @@ use aryavarth_connections::session::staging::StagedDataset;
 use parking_lot::Mutex;
 
 use super::discovery::{MasterDiscovery, Masters};
-use super::follow::{MasterReplicator, RECONNECT_DELAY, ReplicationFailure, is_disk_full};
+use super::follow::{MasterReplicator, RECONNECT_DELAY, ReplicationFailure};
 use super::stored_offset::OffsetTracker;
 use super::{Master, SourceState, cluster_mark, expiry, room};
 use crate::psync::primary::role_change;
-use crate::replacement;
+use crate::replacement::{self, ReplacementCommitError};
 use crate::server::Server;
 
 /// Maximum backoff between replication attempts after the source's data was rejected. The delay
@@ -236,13 +236,13 @@ impl ReplicationAttempt<'_> {
         {
             return Err(ReplicationFailure::Outdated("this node no longer follows it"));
         }
-        replacement::commit(self.server, &staging, heartbeat).map_err(|error| {
-            match self.offset_tracker().is_some() && is_disk_full(&error.to_string()) {
-                true => ReplicationFailure::NoRoom {
+        replacement::commit(self.server, &staging, heartbeat).map_err(|error| match error {
+            ReplacementCommitError::NoRoom { .. } if self.offset_tracker().is_some() => {
+                ReplicationFailure::NoRoom {
                     needed: room::SpaceEstimate { bytes: staging.total_bytes(), records: 0 },
-                },
-                false => ReplicationFailure::Differs(format!("its snapshot is refused: {error}")),
+                }
             }
+            _ => ReplicationFailure::Differs(format!("its snapshot is refused: {error}")),
         })?;
         replacement::resume_serving_dataset(self.server);
         *self.snapshots.lock() = None;

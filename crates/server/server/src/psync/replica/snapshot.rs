@@ -13,9 +13,7 @@ use aryavarth_types::catalog::ConflictPolicy;
 use aryavarth_types::rdb::{RdbItem, RdbReader, UnsupportedRdbData};
 
 use super::ReplicaOfAddress;
-use super::follow::{
-    ReplicationFailure, check_apply_result, check_rejected_commands, is_out_of_space,
-};
+use super::follow::{ReplicationFailure, check_apply_result, check_rejected_commands};
 use super::indexes;
 use super::link::{MasterConnection, ReplicationHandshake};
 use super::room::SpaceEstimator;
@@ -70,7 +68,7 @@ pub(super) fn stage_snapshot(
                     Ok(definition) => definitions.push(definition),
                     Err(error) => check_rejected_commands(
                         &server.config,
-                        &[RejectedCommand { offset, error }],
+                        &[RejectedCommand::unsupported(offset, error)],
                     )?,
                 }
             }
@@ -83,16 +81,17 @@ pub(super) fn stage_snapshot(
                 .iter()
                 .try_for_each(|it| loader.add(&it.to_resp_bytes(), offset))
                 .map_err(refused)?,
-            Err(error) => {
-                check_rejected_commands(&server.config, &[RejectedCommand { offset, error }])?
-            }
+            Err(error) => check_rejected_commands(
+                &server.config,
+                &[RejectedCommand::unsupported(offset, error)],
+            )?,
         }
         if loader.is_full() {
             match check_apply_result(
                 &server.config,
                 loader.flush(1).map(|it| keys.annotate_rejections(it, 1)),
             ) {
-                Err(ReplicationFailure::Unable(error)) if is_out_of_space(&error) => {
+                Err(ReplicationFailure::Unable(command)) if command.is_out_of_space() => {
                     drop(loader);
                     while contain_panic("RDB stream", || snapshot.read_item())
                         .map_err(panicked)??
@@ -126,7 +125,7 @@ pub(super) fn stage_snapshot(
         check_apply_result(&server.config, loader.flush(0))
     });
     match completed {
-        Err(ReplicationFailure::Unable(error)) if is_out_of_space(&error) => {
+        Err(ReplicationFailure::Unable(command)) if command.is_out_of_space() => {
             Err(ReplicationFailure::NoRoom { needed: gauge.estimate(&server.data, counted, total) })
         }
         outcome => outcome.map(|()| (database, flushes)),
