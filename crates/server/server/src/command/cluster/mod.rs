@@ -169,7 +169,7 @@ const SUBCOMMANDS: &[Command] = &[
         .flags("admin stale")
         .tips(&["nondeterministic_output"])
         .docs(
-            "Lists the followers of the shards that a node leads",
+            "Returns an empty list, because clients see every node as a master",
             "5.0.0",
             "O(N) for N nodes and shards",
         )

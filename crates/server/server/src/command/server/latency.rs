@@ -45,7 +45,6 @@ const SUBCOMMANDS: &[Command] = &[
         )
         .arguments(&[arg::string("event")]),
     Command::new("latency|reset", reset)
-        .property(CommandProperties::RUNS_WHILE_SUBSCRIBED)
         .arity(-2)
         .flags("admin noscript loading stale")
         .tips(&["request_policy:all_nodes", "response_policy:agg_sum"])

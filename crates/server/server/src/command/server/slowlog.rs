@@ -35,7 +35,6 @@ const SUBCOMMANDS: &[Command] = &[
         .tips(&["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"])
         .docs("Counts the recorded slow commands", "2.2.12", "O(1)"),
     Command::new("slowlog|reset", reset)
-        .property(CommandProperties::RUNS_WHILE_SUBSCRIBED)
         .arity(2)
         .flags("admin loading stale")
         .tips(&["request_policy:all_nodes", "response_policy:all_succeeded"])
