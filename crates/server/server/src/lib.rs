@@ -70,6 +70,6 @@ pub use command::rename_commands;
 pub use error::{Error, Result};
 pub use server::Server;
 pub use startup::{
-    RunningServer, has_started_serving, start, start_node, start_node_with_disk, start_with_disk,
+    RunningServer, start, start_node, start_node_with_disk, start_node_with_hook, start_with_disk,
 };
 pub use version::REDIS_VERSION;

@@ -37,7 +37,7 @@ use aryavarth_os::logging::ConsoleStream;
 use aryavarth_os::panics::exit_on_panic;
 use aryavarth_os::signals::{self, Signal};
 use aryavarth_os::{heap, logging, process};
-use aryavarth_server::{Error, RunningServer, Server, start_node};
+use aryavarth_server::{Error, RunningServer, Server, start_node_with_hook};
 use aryavarth_settings::{
     Config, ConfigSources, LogFormat, ServerArguments, ServerTask, SettingOrigin, Switch,
     add_server_arguments, is_secret,
@@ -167,7 +167,8 @@ fn serve(
     exit_on_panic(Exit::Panicked.code().into());
     let started = install_crash_handlers(&config).and_then(|()| watch_signals());
     let started = started.map_err(|error| Failure::new(Exit::Io, error.to_string()))?;
-    let running = start_node(config, sources, start).map_err(failure)?;
+    let before_serving = || started.serves_clients.store(true, Ordering::SeqCst);
+    let running = start_node_with_hook(config, sources, start, &before_serving).map_err(failure)?;
     running.server().set_log_level_handle(logging);
     started.set(running.server());
     #[cfg(feature = "simulation")]
@@ -253,6 +254,8 @@ fn own_address(config: &Config) -> Option<String> {
 #[derive(Default)]
 struct Started {
     server: OnceLock<Weak<Server>>,
+    /// Whether a standalone server may have acknowledged writes, even if `server` is not set yet.
+    serves_clients: AtomicBool,
     /// Whether a reload signal arrived before the server had started.
     reload: AtomicBool,
 }
@@ -289,7 +292,7 @@ fn watch_signals() -> io::Result<Arc<Started>> {
     let known = Arc::clone(&started);
     let asked = Mutex::new(None::<(Instant, u64)>);
     signals::spawn_signal_handler(move |signal| {
-        if aryavarth_server::has_started_serving() {
+        if known.serves_clients.load(Ordering::SeqCst) {
             known.server.wait();
         }
         let server = known.server.get().map(Weak::upgrade);

@@ -12,7 +12,6 @@ use std::io::IsTerminal;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 
 use aryavarth::disk::{Disk, OsDisk};
@@ -181,15 +180,6 @@ impl RunningServer {
     }
 }
 
-static SERVES_CLIENTS: AtomicBool = AtomicBool::new(false);
-
-/// Returns whether a single server in this process has begun to serve clients, which happens
-/// shortly before [`start_node`] returns. From then on, only a graceful shutdown saves and backs up
-/// its writes.
-pub fn has_started_serving() -> bool {
-    SERVES_CLIENTS.load(Ordering::SeqCst)
-}
-
 /// Starts a server.
 ///
 /// # Errors
@@ -204,7 +194,20 @@ pub fn start_node(
     sources: &ConfigSources,
     start: StartupMode,
 ) -> Result<RunningServer> {
-    let mut running = start_node_with_disk(Arc::new(os_disk()), config, sources, start)?;
+    start_node_with_hook(config, sources, start, &|| ())
+}
+
+/// Like [`start_node`], but calls `before_serving` just before a standalone server accepts its first
+/// client. From then on, only a graceful shutdown saves and backs up the writes, even though this
+/// function has not returned yet.
+pub fn start_node_with_hook(
+    config: Config,
+    sources: &ConfigSources,
+    start: StartupMode,
+    before_serving: &dyn Fn(),
+) -> Result<RunningServer> {
+    let mut running =
+        start_in_directory(Arc::new(os_disk()), config, sources, start, before_serving)?;
     let probe = monitor::start_disk_probe(&running.server);
     running.disk_probe = Some(probe.map_err(Error::io("start a thread"))?);
     Ok(running)
@@ -213,16 +216,27 @@ pub fn start_node(
 /// Like [`start_node`], but uses the given disk, so that tests can wrap the real one.
 pub fn start_node_with_disk(
     disk: Arc<dyn Disk>,
+    config: Config,
+    sources: &ConfigSources,
+    start: StartupMode,
+) -> Result<RunningServer> {
+    start_in_directory(disk, config, sources, start, &|| ())
+}
+
+/// Decides which of the data in the configured directory to serve, and starts a server on it.
+fn start_in_directory(
+    disk: Arc<dyn Disk>,
     mut config: Config,
     sources: &ConfigSources,
     start: StartupMode,
+    before_serving: &dyn Fn(),
 ) -> Result<RunningServer> {
     let directory = disk.absolute(&config.dir).unwrap_or_else(|_| config.dir.clone());
     rdb_files::names::check_settings(&config).map_err(Error::OldData)?;
     if let Some(disk) =
         transient::choose_disk(&disk, &mut config, sources, &directory).map_err(old_data)?
     {
-        return start_transient(disk, config, sources, start);
+        return start_transient(disk, config, sources, start, before_serving);
     }
     let disk = BudgetedStorage::in_directory(disk, &directory);
     divergence::reconcile_data_files(&config, sources).map_err(|error| {
@@ -264,6 +278,7 @@ pub fn start_node_with_disk(
         if let Some(source) = source {
             replica::configure_as_replica(server, source);
         }
+        before_serving();
     })?;
     let load = found.map(|found| {
         move |server: &Arc<Server>| {
@@ -280,6 +295,7 @@ fn start_transient(
     config: Config,
     sources: &ConfigSources,
     start: StartupMode,
+    before_serving: &dyn Fn(),
 ) -> Result<RunningServer> {
     let source = config.replicaof.clone();
     let mut file = None;
@@ -289,6 +305,7 @@ fn start_transient(
         if let Some(source) = source {
             replica::configure_as_replica(server, source);
         }
+        before_serving();
     })?;
     let load = file.map(|file| {
         move |server: &Arc<Server>| transient::load(server, &file).map_err(|error| (error, None))
@@ -421,7 +438,6 @@ fn launch(
     // on to another node, instead of connecting and having to wait.
     let sentinel = Sentinel::start(&server)?;
     defer_accepting_clients(server.cluster.as_deref(), &server.shared);
-    SERVES_CLIENTS.fetch_or(server.cluster.is_none(), Ordering::SeqCst);
     let handles = start_workers(&server, listeners)?;
     let committer = start_committer(&server)?;
     if let Some(node_builder) = node_builder {
