@@ -108,6 +108,35 @@ pub fn thread_blocks_read() -> Option<u64> {
     None
 }
 
+/// Cumulative counters that show how a thread has spent its time.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ThreadActivity {
+    /// CPU time in user and kernel mode.
+    pub cpu_time: Duration,
+    /// Number of times that the scheduler took the CPU away although the thread could have run.
+    pub preemptions: u64,
+    /// Number of blocks read from storage devices.
+    pub blocks_read: u64,
+}
+
+/// Returns this thread's activity so far, which takes two system calls.
+#[cfg(target_os = "linux")]
+pub fn thread_activity() -> Option<ThreadActivity> {
+    let usage = thread_usage();
+    Some(ThreadActivity {
+        // The times in `usage` can be a whole scheduler tick out of date.
+        cpu_time: thread_cpu_time(),
+        preemptions: usage.ru_nivcsw.try_into().ok()?,
+        blocks_read: usage.ru_inblock.try_into().ok()?,
+    })
+}
+
+/// Returns `None`, because only Linux counts preemptions and block reads per thread.
+#[cfg(not(target_os = "linux"))]
+pub fn thread_activity() -> Option<ThreadActivity> {
+    None
+}
+
 /// Returns this thread's user-mode CPU time, which excludes kernel time spent on page faults and
 /// reads.
 #[cfg(target_os = "linux")]

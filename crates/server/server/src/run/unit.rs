@@ -29,6 +29,7 @@
 
 pub(crate) mod events;
 mod time;
+mod worker_stopwatch;
 
 use std::sync::Arc;
 

@@ -2,7 +2,7 @@
 //!
 //! | runs on | clock | when the limit is exceeded |
 //! |---|---|---|
-//! | a worker | monotonic, because other clients are waiting | the request restarts on its own thread |
+//! | a worker | elapsed time without preemptions, because other clients are waiting | the request restarts on its own thread |
 //! | its own thread | user CPU time, so disk reads do not count | writers get `-BUSY`; a transaction is rolled back |
 
 use std::sync::Arc;
@@ -14,6 +14,7 @@ use aryavarth_keyspace::handles::access::ReadSource;
 use aryavarth_os::process::thread_user_time;
 
 use super::UnitOfWork;
+use super::worker_stopwatch::WorkerStopwatch;
 use crate::catalog::Catalog;
 use crate::run::ServerContext;
 
@@ -71,6 +72,8 @@ impl DedicatedThreadState {
 /// saves a clock read.
 pub(crate) struct ExecutionTimeBudget {
     user: User,
+    stopwatch: Option<WorkerStopwatch>,
+    /// On a dedicated thread, the CPU time that the request had used at the first check.
     since: Option<Duration>,
 }
 
@@ -82,25 +85,28 @@ enum User {
 }
 
 impl ExecutionTimeBudget {
-    pub const SCRIPT: ExecutionTimeBudget = ExecutionTimeBudget { user: User::Script, since: None };
+    pub const SCRIPT: ExecutionTimeBudget =
+        ExecutionTimeBudget { user: User::Script, stopwatch: None, since: None };
     pub const SCRIPT_IN_TRANSACTION: ExecutionTimeBudget =
-        ExecutionTimeBudget { user: User::ScriptInTransaction, since: None };
+        ExecutionTimeBudget { user: User::ScriptInTransaction, stopwatch: None, since: None };
     pub const TRANSACTION: ExecutionTimeBudget =
-        ExecutionTimeBudget { user: User::Transaction, since: None };
+        ExecutionTimeBudget { user: User::Transaction, stopwatch: None, since: None };
 
     /// Starts timing at the monotonic time `now`, unless it has already started. Called before each
     /// command on a worker.
     #[inline]
     pub fn begin_at(&mut self, now: Duration) {
-        self.since.get_or_insert(now);
+        self.stopwatch.get_or_insert_with(|| WorkerStopwatch::start(now));
     }
 
     fn used_at(&mut self, now: Duration) -> Duration {
         now.saturating_sub(*self.since.get_or_insert(now))
     }
 
-    fn on_worker(&self) -> Duration {
-        if self.user == User::Transaction { TRANSACTION_ON_WORKER } else { SCRIPT_ON_WORKER }
+    fn must_leave_worker(&mut self, now: Duration) -> bool {
+        let limit =
+            if self.user == User::Transaction { TRANSACTION_ON_WORKER } else { SCRIPT_ON_WORKER };
+        self.stopwatch.get_or_insert_with(|| WorkerStopwatch::start(now)).has_exceeded(limit, now)
     }
 
     fn on_own_thread(&self, busy_reply_threshold: Option<Duration>) -> Duration {
@@ -136,7 +142,7 @@ impl ServerContext<'_, '_> {
         let server = self.server();
         self.data_context().work_budget().check_client_alive()?;
         let Some(thread) = &mut self.turn.unit.thread else {
-            let is_over = allowance.used_at(clock::monotonic_now()) > allowance.on_worker();
+            let is_over = allowance.must_leave_worker(clock::monotonic_now());
             return if is_over { Err(RestartReason::OtherThread.into()) } else { Ok(()) };
         };
         let used = thread.cpu_time();
