@@ -107,7 +107,7 @@ fn read_arguments() -> std::result::Result<(ServerArguments, OutputStyle), clap:
     let json = Arg::new("json")
         .long("json")
         .action(ArgAction::SetTrue)
-        .help("Print errors as JSON, one object a line");
+        .help("Print errors as JSON, one object per line");
     let command = clap::Command::new("aryavarth-server")
         .version(env!("CARGO_PKG_VERSION"))
         .about("Serve a store to Redis clients; the same as `aryavarth serve`")

@@ -87,7 +87,10 @@ fn own_flags() -> impl Iterator<Item = CommandLineFlag> {
 }
 
 fn argument(flag: CommandLineFlag) -> Arg {
-    let help = format!("{} [default: {}]", flag.help, flag.default);
+    // The part after a semicolon describes how the value is written in the configuration file.
+    let allowed = flag.allowed.split(';').next().unwrap_or_default();
+    let default = if flag.default.is_empty() { "none" } else { &flag.default };
+    let help = format!("{} [values: {allowed}] [default: {default}]", flag.help);
     let synonyms = SYNONYMS.iter().filter(|(_, usual)| *usual == flag.name).map(|(name, _)| *name);
     let argument = Arg::new(flag.name).long(flag.name).aliases(synonyms).help(help);
     if matches!(flag.name, "cluster" | "replicated") {
@@ -166,7 +169,7 @@ fn membership_arguments(command: clap::Command) -> clap::Command {
                 .long("peer-addr")
                 .value_name("HOST:PORT")
                 .conflicts_with("peer-address")
-                .help("The same as --peer-address"),
+                .help("Address at which other nodes reach this node; an alias for --peer-address"),
         ))
 }
 
@@ -319,6 +322,16 @@ mod tests {
 
     fn parse_line(line: &str) -> Result<ServerArguments, clap::Error> {
         parse(line.split(' ').map(OsString::from))
+    }
+
+    #[test]
+    fn the_help_of_each_setting_names_its_unit_and_its_choices() {
+        for flag in flags() {
+            let setting = SETTINGS.iter().find(|it| it.name == flag.name).unwrap();
+            let help = argument(flag).get_help().unwrap().to_string();
+            assert!(help.contains(setting.unit), "{help}");
+            assert!(setting.choices.iter().all(|choice| help.contains(choice)), "{help}");
+        }
     }
 
     #[test]

@@ -118,8 +118,8 @@ settings! {
         "search-max-memory" search_max_memory: Bytes = Bytes(0), [0, i64::MAX] "", Live;
         /// Memory that a search index may use for recent changes before flushing them to its files
         "search-buffer-size" search_buffer_size: Bytes = Bytes(8 << 20), [1 << 10, 64 << 20] "", Live;
-        /// Time limit for a search that specifies no `TIMEOUT`, or that others are waiting for; 0
-        /// for no limit
+        /// Time limit for a search that specifies no `TIMEOUT`, and for any search that other
+        /// requests are waiting for; 0 for no limit
         "search-timeout" search_timeout: Milliseconds =
             Milliseconds(30_000), [0, i64::MAX] "milliseconds", Live;
         /// Whether this node builds search indexes. If not, searches fail, but index definitions
@@ -411,12 +411,18 @@ settings! {
         /// How long a standalone server pauses writes at shutdown to let `PSYNC` replicas catch up;
         /// 0 disables the wait
         "shutdown-timeout" shutdown_timeout: Seconds = Seconds(10), [0, MAX_INT] "seconds", Live;
-        /// `SHUTDOWN` options to apply when the server receives SIGTERM
+        /// How the server shuts down on SIGTERM. default writes the RDB file if saving is enabled,
+        /// save always writes it, and nosave never does; now skips the wait for replicas; force
+        /// exits even if the save fails
         "shutdown-on-sigterm" shutdown_on_sigterm: ShutdownFlags = ShutdownFlags::default(), Live;
-        /// `SHUTDOWN` options to apply when the server receives SIGINT
+        /// How the server shuts down on SIGINT (Ctrl-C). default writes the RDB file if saving is
+        /// enabled, save always writes it, and nosave never does; now skips the wait for replicas;
+        /// force exits even if the save fails
         "shutdown-on-sigint" shutdown_on_sigint: ShutdownFlags = ShutdownFlags::default(), Live;
-        /// Save points at which a standalone or replicated server writes its RDB file. If this is
-        /// unset and the file exists, 3600 1 300 100 60 10000 is used
+        /// When a standalone or replicated server writes its RDB file, which durability does not
+        /// depend on. For example, 300 100 saves once 300 seconds have passed and at least 100
+        /// changes were made. "" disables these saves. If this is unset, and the file exists or a
+        /// standalone server is started as `redis-server`, 3600 1 300 100 60 10000 is used
         "save" save: SavePoints = SavePoints::default(), Live;
         /// Name of the RDB file in `dir`
         "dbfilename" dbfilename: RdbName = RdbName("dump.rdb".to_owned()), Live;
@@ -434,9 +440,9 @@ settings! {
         /// Which clients may change `dbfilename`; yes also lets remote clients run `BGSAVE TO` with
         /// a path outside `dir`
         "enable-protected-configs" enable_protected_configs: EnabledFor = EnabledFor::None, Restart;
-        /// Whether a Redis that uses `dir` before or after this server keeps append-only files.
-        /// This server logs every write either way, except that nothing is persisted if this is no
-        /// and `save` is set to ""
+        /// Whether to load Redis append-only files in preference to the RDB file and, if explicitly
+        /// set to yes, to write them at shutdown. The server keeps every write in its own log
+        /// either way, except that nothing is persisted if this is no and `save` is set to ""
         "appendonly" appendonly: Switch = Switch::Yes, Live;
         /// Subdirectory of `dir` that contains the append-only files
         "appenddirname" appenddirname: AofFolder = AofFolder("appendonlydir".to_owned()), Restart;

@@ -118,13 +118,13 @@ impl Exit {
             Exit::NotEmpty => "the target directory is not empty",
             Exit::NewerFormat => "the store was written by a newer release",
             Exit::Fenced => "writes refused after a failed write, or by a replica",
-            Exit::Unreachable => "no server answered; nothing was changed",
+            Exit::Unreachable => "no server or leader was available; nothing was changed",
             Exit::Refused => "login failed, permission denied, or the command was refused",
             Exit::Panicked => "`serve`: a thread panicked, which is a bug; restart the server",
             Exit::AtRisk => {
-                "`cluster status`: every shard serves, but copies are missing or a disk is full"
+                "`cluster status`: all data is available, but replicas are missing or a disk is full"
             }
-            Exit::Down => "`cluster status`: a shard does not serve",
+            Exit::Down => "`cluster status`: some data is unavailable",
             Exit::ChangesLost => "`changes`: some changes are missing",
         }
     }

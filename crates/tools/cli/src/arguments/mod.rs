@@ -82,7 +82,7 @@ pub struct Arguments {
     )]
     pub durability: Durability,
 
-    /// How long to wait if another process has the store open
+    /// How long to wait if another process has the store open, such as 500ms or 10s
     #[arg(
         long,
         global = true,
@@ -220,7 +220,7 @@ pub enum Command {
     /// Open an interactive prompt, or send commands to a server
     #[command(after_help = examples::CLI)]
     Cli(ReplArgs),
-    /// Print the log, one JSON object per record
+    /// Print the store's log of writes, one JSON object per record
     #[command(after_help = examples::LOG)]
     Log(LogArgs),
     /// Run a server for Redis clients

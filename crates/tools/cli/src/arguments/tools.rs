@@ -10,20 +10,24 @@ type Row = (&'static str, Option<&'static str>, &'static str);
 
 const TOOLS: [Row; 10] = [
     ("scan", None, "Print all keys"),
-    ("bigkeys", None, "Find the keys with most elements"),
-    ("memkeys", None, "Find the keys with most memory"),
+    ("bigkeys", None, "Find the keys with the most elements"),
+    ("memkeys", None, "Find the keys that use the most memory"),
     ("hotkeys", None, "Find the keys that are used most; needs an LFU policy"),
     ("stat", None, "Print statistics continuously"),
-    ("latency", None, "Measure the time of PING"),
-    ("latency-history", None, "The same, in ranges of 15 seconds or --interval"),
-    ("pipe", None, "Send standard input to the server unchanged"),
+    ("latency", None, "Measure the round-trip time of PING, in milliseconds"),
+    (
+        "latency-history",
+        None,
+        "Like --latency, but start a new measurement every 15 seconds or --interval",
+    ),
+    ("pipe", None, "Bulk-load commands in the Redis protocol from standard input"),
     ("rdb", Some("FILE"), "Save the data as an RDB file"),
     ("eval", Some("FILE"), "Run a Lua script: --eval FILE KEY … , ARGUMENT …"),
 ];
 
 const DETAILS: [Row; 3] = [
-    ("pattern", Some("PATTERN"), "Only the keys that match"),
-    ("count", Some("N"), "COUNT of each SCAN"),
+    ("pattern", Some("PATTERN"), "Scan only the keys that match this glob pattern"),
+    ("count", Some("N"), "Number of keys to request with each SCAN"),
     ("pipe-timeout", Some("SECONDS"), "How long --pipe waits for the last reply"),
 ];
 

@@ -72,12 +72,19 @@ impl ValueEnum for ExportFormat {
                 let (name, help) = match newest {
                     rdb::Format::Redis8_6 => (
                         "rdb",
-                        "RDB file for Redis 7.0; for 7.4 with deadlines of fields, for 8.6 with producers",
+                        "RDB file for Redis 7.0 or later; needs Redis 7.4 if hash fields have expiry \
+                         times, and Redis 8.6 if streams have idempotent producers",
                     ),
-                    rdb::Format::Valkey9 => {
-                        ("rdb-valkey", "The same, with such deadlines for Valkey 9")
-                    }
-                    _ => ("rdb-7.0", "The same, without such deadlines"),
+                    rdb::Format::Valkey9 => (
+                        "rdb-valkey",
+                        "RDB file for Valkey; needs Valkey 9 if hash fields have expiry times, and \
+                         cannot hold the idempotent producers of streams",
+                    ),
+                    _ => (
+                        "rdb-7.0",
+                        "RDB file that Redis 7.0 can load; cannot hold the expiry times of hash \
+                         fields or the idempotent producers of streams",
+                    ),
                 };
                 Some(PossibleValue::new(name).help(help))
             }

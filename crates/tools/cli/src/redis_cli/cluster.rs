@@ -29,7 +29,7 @@ Subcommands of --cluster:
     --cluster-only-replicas  Skip the leaders.
   help                       Show this text.
 
-Nodes of Aryavarth place slots and replicas by themselves: see `aryavarth cluster --help`.
+Aryavarth assigns slots and replicas automatically: see `aryavarth cluster --help`.
 ";
 
 /// One node, parsed from a line of `CLUSTER NODES`.

@@ -8,8 +8,8 @@ pub const USAGE: &str = concat!(
     ")\n",
     "\
 Usage: redis-cli [OPTIONS] [cmd [arg [arg ...]]]
-  -h <hostname>      Host to connect to; 127.0.0.1 unless given.
-  -p <port>          Its port; 6379 unless given.
+  -h <hostname>      Server host name (default: 127.0.0.1).
+  -p <port>          Server port (default: 6379).
   -s <socket>        Connect to this Unix socket instead.
   -t <timeout>       Seconds in which the server must accept the connection.
   -a <password>      Log in with this password. Without -a, it comes from
@@ -17,10 +17,10 @@ Usage: redis-cli [OPTIONS] [cmd [arg [arg ...]]]
   --user <username>  Log in as this user; only with a password.
   --pass <password>  The same as -a.
   --askpass          Ask for the password.
-  -u <uri>           All in one: redis://user:password@host:port/database
-  -r <repeat>        Send the command this often; -1 for ever.
+  -u <uri>           Server URL: redis://user:password@host:port/database
+  -r <repeat>        Send the command this many times; -1 repeats forever.
   -i <interval>      Seconds between repetitions, also a fraction such as 0.1.
-                     Also used by --stat, --latency, and each 100 SCAN commands.
+                     Also used by --stat, --latency, and after every 100 SCAN commands.
   -n <db>            Select this database first.
   -2, -3             Start in RESP2 or RESP3.
   -x                 Read the last argument from standard input.
@@ -37,29 +37,29 @@ Usage: redis-cli [OPTIONS] [cmd [arg [arg ...]]]
   --insecure         Accept any certificate.
   --cert <file>      Client certificate.
   --key <file>       Private key of the client certificate.
-  --raw              Unformatted replies (default if the output is no terminal).
-  --no-raw           Formatted replies, also if the output is no terminal.
+  --raw              Unformatted replies (default if the output is not a terminal).
+  --no-raw           Formatted replies, even if the output is not a terminal.
   --quoted-input     Arguments are quoted strings.
   --csv              Replies as CSV.
   --json             Replies as JSON (with RESP3, unless -2 is given).
   --quoted-json      Like --json, in ASCII.
   --stat             Print statistics continuously.
-  --latency          Measure the time of PING.
-  --latency-history  The same, in ranges of 15 seconds (or -i).
+  --latency          Measure the round-trip time of PING, in milliseconds.
+  --latency-history  Like --latency, but start over every 15 seconds (or -i).
   --replica          Print the commands that the server sends to replicas.
   --rdb <file>       Save the data as an RDB file; - is standard output.
-  --functions-rdb <file> Save only the functions.
-  --pipe             Send standard input to the server as it is.
+  --functions-rdb <file> Like --rdb, but save only the function libraries.
+  --pipe             Bulk-load commands in the Redis protocol from standard input.
   --pipe-timeout <n> Fail if no reply arrives for <n> seconds after all data was
                      sent (default: 30; 0 waits forever).
-  --bigkeys          Find the keys with most elements.
-  --memkeys          Find the keys with most memory.
-  --memkeys-samples <n> The same, with <n> samples of each collection.
+  --bigkeys          Find the keys with the most elements.
+  --memkeys          Find the keys that use the most memory.
+  --memkeys-samples <n> Like --memkeys, sampling <n> elements per collection.
   --hotkeys          Find the keys that are used most. Needs an LFU policy.
   --scan             Print all keys.
   --pattern <pat>    Pattern for --scan, --bigkeys, --memkeys and --hotkeys.
-  --quoted-pattern <pat> The same, as a quoted string.
-  --count <n>        COUNT of each SCAN.
+  --quoted-pattern <pat> Like --pattern, but given as a quoted string.
+  --count <n>        Number of keys to request with each SCAN.
   --eval <file>      Run a Lua script: --eval FILE KEY ... , ARGUMENT ...
   --cluster <command> [args...]  See --cluster help.
   --no-auth-warning  Do not warn about a password on the command line.
