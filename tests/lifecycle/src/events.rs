@@ -31,6 +31,7 @@ pub struct Event {
     pub own_keys: UnmodeledKeyPolicy,
     /// Whether CI's fixed seeds may pick this event when `--event` is not given. Enabling this for
     /// another event would change every seed's script, including the scripts that have found bugs.
+    /// Add the event to a file in `scripts/` instead, all of which CI replays in its default tier.
     pub is_in_fixed_seeds: bool,
 }
 
