@@ -79,17 +79,19 @@ pub(super) fn format_mebibytes(bytes: u64) -> String {
 /// Redis may be too small, and the operator should learn that now, rather than during an emergency.
 pub(super) fn warn_if_volume_too_small(config: &Config, stats: &Stats) {
     let loaded = dump_path(config);
+    let loaded_bytes = loaded.metadata().map_or(0, |file| file.len());
     let files = 1 + u64::from(is_aof_maintained(config));
     let for_save = required_free_space(files * estimate_rdb_size(stats, &loaded));
     let (for_save, for_both, alternative) = match config.keep_replaced_data {
         Switch::Yes => (
             for_save,
-            for_save + stats.log_bytes,
+            // A load requires free space of the size of its file, even if the store is smaller.
+            for_save + stats.log_bytes.max(loaded_bytes),
             ", or set `keep-replaced-data no`, with which a save deletes the loaded file, and a \
              backup that is put back deletes the store, as in Redis",
         ),
         Switch::No => {
-            let rest = for_save.saturating_sub(loaded.metadata().map_or(0, |file| file.len()));
+            let rest = for_save.saturating_sub(loaded_bytes);
             (rest, rest, "")
         }
     };
