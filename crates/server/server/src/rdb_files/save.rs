@@ -195,6 +195,10 @@ fn replace_file(server: &Server, at_shutdown: ShutdownBehavior) -> CommandResult
     replace().map_err(|source: io::Error| {
         // The temporary file may not have been created.
         let _ = fs::remove_file(&unfinished);
+        // A save that a shutdown has aborted leaves nothing for the operator to correct.
+        if let Err(reason) = proceed() {
+            return CommandError::from_reason(format!("the save was aborted because {reason}"));
+        }
         // Report a full disk as the real cause, because the store invalidates snapshots when it
         // needs their space.
         let is_full = server.data.disk_space().is_ok_and(|it| it.fullness >= DiskFullness::Tight);
