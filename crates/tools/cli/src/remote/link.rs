@@ -260,10 +260,7 @@ impl ServerConnection {
         loop {
             match self.query_leader(command, effect)? {
                 Value::Error(error) if lacks_leader(&error) && wait.wait_for_retry() => {
-                    // A node of a replicated server closes the connection after this error.
-                    if error.kind() == ErrorKind::MasterDown {
-                        self.reconnect()?;
-                    }
+                    self.reconnect_if_closed_by(&error)?;
                 }
                 value => return Ok(value),
             }
@@ -301,6 +298,12 @@ impl ServerConnection {
             }
         }
         outcome
+    }
+
+    /// Reconnects after `MASTERDOWN`, with which a node of a replicated server closes the
+    /// connection.
+    fn reconnect_if_closed_by(&mut self, error: &ErrorReply) -> Result<()> {
+        if error.kind() == ErrorKind::MasterDown { self.reconnect() } else { Ok(()) }
     }
 
     fn reconnect(&mut self) -> Result<()> {
@@ -375,6 +378,7 @@ impl ServerConnection {
                     return refused.map_or(Ok(replies), Err);
                 }
                 Err(aborted) if lacks_leader(&aborted.error) && moves.retry_after_unreachable() => {
+                    self.reconnect_if_closed_by(&aborted.error)?;
                 }
                 Err(aborted) => self.follow(&aborted.error, &mut moves)?,
             }
