@@ -66,3 +66,14 @@ fn naming_an_element_twice_writes_the_same_records() {
         }
     });
 }
+
+#[test]
+fn fields_that_lose_their_deadlines_precede_new_fields() {
+    with_client(|client, _| {
+        // These fields are enough to split the hash, and short enough to keep its insertion order.
+        (0..20).for_each(|name| _ = client.run(&["HSET", "h", &name.to_string(), &"x".repeat(60)]));
+        client.run(&["HEXPIRE", "h", "1000", "FIELDS", "1", "7"]);
+        client.run(&["HSET", "h", "b", "", "7", "", "a", ""]);
+        assert!(client.run(&["HKEYS", "h"]).ends_with("$1\r\n7\r\n$1\r\nb\r\n$1\r\na\r\n"));
+    });
+}

@@ -2,6 +2,7 @@
 //! batch as a whole before any of them is applied.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 
 use aryavarth_types::blocks::InsertionOrder;
 use aryavarth_types::elements::{CollectionId, CollectionPart};
@@ -84,6 +85,15 @@ impl<'w> ElementWrites<'w> {
 
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut ElementWrite<'w>> {
         self.writes.iter_mut()
+    }
+
+    /// Moves the writes with the given key suffixes to the front, in key order. The other writes
+    /// keep their relative order.
+    pub fn move_to_front(&mut self, suffixes: &BTreeSet<&[u8]>) {
+        self.writes.sort_by_cached_key(|write| {
+            let suffix = suffixes.get(&*write.suffix).copied();
+            (suffix.is_none(), suffix)
+        });
     }
 
     /// Sorts the writes into key order, so that those to the same block are consecutive.

@@ -16,8 +16,8 @@ use std::borrow::Cow;
 use aryavarth::UnixMillis;
 use aryavarth_types::blocks::InsertionOrder;
 use aryavarth_types::elements::{
-    CollectionPart, CompactState, KEY_OVERHEAD, MAX_ELEMENT_NAME_LENGTH, decode_name_suffix,
-    name_hash, prefix_with_deadline, split_deadline, suffix,
+    CollectionPart, CompactEncoding, CompactState, KEY_OVERHEAD, MAX_ELEMENT_NAME_LENGTH,
+    decode_name_suffix, name_hash, prefix_with_deadline, split_deadline, suffix,
 };
 use aryavarth_types::map::NamedCollection;
 use aryavarth_types::table::{InsertionOrderedMap, TextSpan};
@@ -301,6 +301,14 @@ impl PendingChanges {
             if remainder::should_rewrite(cx.data(), kept, removed, || writes.mean_element_size()) {
                 return Ok(WriteOutcome::NeedsRewrite);
             }
+        }
+        if self.rows.len() > 1
+            && root.compact.is_some_and(|it| it.encoding == CompactEncoding::ExpiringListpack)
+        {
+            // Fields that lose their deadlines enter the insertion order before any new fields.
+            let is_expiring = |row: &Row| row.stored.and_then(|it| it.deadline) > Some(cx.now());
+            let expiring = self.rows.iter().filter(|(_, row)| is_expiring(row));
+            writes.move_to_front(&expiring.map(|(suffix, _)| suffix).collect());
         }
         let compact = match root.compact {
             Some(state) if state.needs_renumbering() => return Ok(WriteOutcome::NeedsRewrite),
