@@ -23,6 +23,9 @@
 //! | [`browse`] | all elements, scan pages and random samples | sets, hashes, sorted sets |
 //! | [`scores`] | `rank`, `range` and `remove_range` | sorted sets |
 //! | [`items`] | `range`, and changes by rank | lists |
+//! | [`page`], [`draws`] | scan cursors, and sampling with replacement | sets, hashes, sorted sets |
+//! | [`operands`] | intersections, unions and differences | sets, sorted sets |
+//! | [`sequence`] | the input of `SORT` | lists, sets, sorted sets |
 //!
 //! # When changes are written
 //! Changes by name stay in the map until it is saved: a packed value is edited in a private copy,
@@ -34,10 +37,14 @@
 //! The map then loads the collection, treats it as packed, and stores it as a new value.
 
 mod browse;
+pub mod draws;
 mod items;
 mod named;
+pub mod operands;
+pub mod page;
 mod pending;
 mod scores;
+pub mod sequence;
 mod view;
 
 use aryavarth::UnixMillis;

@@ -14,83 +14,34 @@
 //!         ─▶ write  limits ─▶ the open batch: effects, and what clients are notified of
 //! ```
 //!
-//! | module | contents |
+//! | folder | contents |
 //! |---|---|
-//! | `string`, `list`, `hash`, `set`, `sorted_set`, `stream` | handles for the core data types |
-//! | `value` | the handle for module types |
-//! | `document` | the handle for JSON documents |
-//! | `key`, `restore` | renaming, moving, copying and restoring a key of any type |
-//! | `context` | `Context`, which represents one command invocation and creates the handles |
-//! | `write` | writing keys and notifying clients |
-//! | `changes` | describing each change as Redis commands, for replicas |
-//! | `opening` | rechecking permissions when a key is opened |
-//! | `access`, `prefetch` | state shared by consecutive commands; prefetching their elements |
-//! | `all_keys`, `uncommitted` | counting, listing and removing all keys; their uncommitted writes |
-//! | `operands`, `sequence`, `draws` | multi-set operations; ordered iteration; sampling with replacement |
-//! | `batch_limits`, `work` | limits on the size of a batch and on the work done by a worker |
-//! | `attempt` | running a request without blocking on the disk, with rollback on a cache miss |
-//! | `contained` | turning a command's panic into an error and rolling back its writes |
-//! | `tally` | counting a request only once, even if it is restarted |
-//! | `copies` | limiting the memory that a command uses |
-//! | `distinct_keys` | deduplicating the keys of a request |
-//! | `waiting`, `awaited_keys` | the conditions that a blocked command waits for |
-//!
-//! The handles are built on these modules:
-//!
-//! | module | contents |
-//! |---|---|
-//! | `collections`, `division` | finding out how a value is stored, and writing whole values |
+//! | `types` | the handle of each data type, which holds the algorithms of its commands |
+//! | `keys` | operations on keys of any type, and on all keys |
 //! | `map` | the ordered map behind lists, sets, hashes and sorted sets |
-//! | `elements`, `element_writes` | element-level access to large collections |
-//! | `long_string`, `open_string` | chunk-level access to long strings |
-//! | `detach` | splitting a long value when its key is renamed or gets a new deadline |
+//! | `storage` | the choice between one record and many, and conversions between them |
+//! | `elements` | access to individual elements of large values |
+//! | `request` | the context of a command, and reads and writes of single records |
+//! | `limits` | the bounds on a command's batch size, memory and work |
+//! | `changes` | descriptions of changes as Redis commands, for replicas |
+//!
+//! The public modules of these folders are re-exported here, so that commands need not know the
+//! layout.
 
-pub mod access;
-pub mod all_keys;
-pub mod attempt;
-pub mod awaited_keys;
-pub mod batch_limits;
 pub mod changes;
-pub mod collections;
-mod compact;
-mod contained;
-pub mod context;
-pub mod copies;
-mod detach;
-pub mod distinct_keys;
-pub mod document;
-pub mod draws;
-mod element_writes;
 mod elements;
-mod encoding_limits;
-pub mod hash;
-pub mod key;
-mod split;
-
-pub mod list;
-mod long_string;
+mod keys;
+mod limits;
 mod map;
-mod open_string;
-mod opening;
-pub mod operands;
-pub mod page;
-pub mod prefetch;
 #[cfg(feature = "simulation")]
 pub mod probe;
-mod read;
-mod remainder;
-mod restore;
-pub mod sequence;
-pub mod set;
-pub mod sorted_set;
-pub mod stored_size;
-pub mod stream;
-pub mod string;
-pub mod tally;
-pub mod uncommitted;
-pub mod value;
-pub mod waiting;
-pub mod work;
-pub mod write;
+mod request;
+mod storage;
+mod types;
 
-pub use self::map::{ListItem, Sample};
+pub use self::keys::{all_keys, distinct_keys, key, stored_size, uncommitted};
+pub use self::limits::{batch_limits, copies, work};
+pub use self::map::{ListItem, Sample, draws, operands, page, sequence};
+pub use self::request::{access, attempt, awaited_keys, context, prefetch, tally, waiting, write};
+pub use self::storage::collections;
+pub use self::types::{document, hash, list, set, sorted_set, stream, string, value};

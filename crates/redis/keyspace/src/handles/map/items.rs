@@ -25,7 +25,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::handles::changes::{ChangeCommands, ChangeDescription};
 use crate::handles::collections::MALFORMED;
 use crate::handles::elements::Elements;
-use crate::handles::remainder;
+use crate::handles::storage::remainder;
 use crate::handles::write::Event;
 
 const NO_POSITION: CommandError =

@@ -28,9 +28,9 @@ use super::view::Blocks;
 use crate::Context;
 use crate::error::CommandError;
 use crate::handles::collections::MALFORMED;
-use crate::handles::element_writes::{ElementWrites, WriteKind};
 use crate::handles::elements::{CollectionRoot, Elements};
-use crate::handles::remainder::{self, MIN_REMOVALS_FOR_REWRITE};
+use crate::handles::storage::element_writes::{ElementWrites, WriteKind};
+use crate::handles::storage::remainder::{self, MIN_REMOVALS_FOR_REWRITE};
 use crate::handles::write::{DEL, Event};
 
 /// The storage key of a named element, which needs no allocation for names of ordinary length.

@@ -16,7 +16,7 @@ use crate::Context;
 use crate::error::{CommandError, CommandResult};
 use crate::handles::collections::MALFORMED;
 use crate::handles::elements::Elements;
-use crate::handles::remainder;
+use crate::handles::storage::remainder;
 
 /// Minimum number of removed members for which it may be faster to store the others as a new value.
 const MIN_REMOVALS_FOR_COPY: usize = 64;

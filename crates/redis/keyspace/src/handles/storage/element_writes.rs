@@ -1,0 +1,148 @@
+//! A list of writes to the elements of a large collection, which is checked against the limits of a
+//! batch as a whole before any of them is applied.
+
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+
+use aryavarth_types::blocks::InsertionOrder;
+use aryavarth_types::elements::{CollectionId, CollectionPart};
+use aryavarth_types::types::Collection;
+use smallvec::SmallVec;
+
+use crate::Context;
+use crate::blocks::ElementUpdate;
+use crate::error::{CommandError, CommandResult};
+use crate::handles::batch_limits::ELEMENT_OVERHEAD;
+use crate::handles::elements::Elements;
+
+/// Whether a write adds, replaces or removes an element.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::handles) enum WriteKind {
+    Add(InsertionOrder),
+    Replace,
+    Remove,
+}
+
+impl WriteKind {
+    /// Adds an element without recording its insertion order.
+    pub const ADD: WriteKind = WriteKind::Add(InsertionOrder::NONE);
+}
+
+pub(in crate::handles) struct ElementWrite<'w> {
+    pub kind: WriteKind,
+    pub part: CollectionPart,
+    pub suffix: Cow<'w, [u8]>,
+    /// The new value. A removal holds the old value, which shows whether a block is affected.
+    pub value: Cow<'w, [u8]>,
+}
+
+/// The writes of one command to one collection. Those for a single element need no allocation.
+#[derive(Default)]
+pub(in crate::handles) struct ElementWrites<'w> {
+    writes: SmallVec<[ElementWrite<'w>; 3]>,
+    bytes: usize,
+}
+
+impl<'w> ElementWrites<'w> {
+    #[inline]
+    pub fn push(
+        &mut self,
+        kind: WriteKind,
+        part: CollectionPart,
+        suffix: Cow<'w, [u8]>,
+        value: Cow<'w, [u8]>,
+    ) {
+        self.bytes += suffix.len() + if kind == WriteKind::Remove { 0 } else { value.len() };
+        self.writes.push(ElementWrite { kind, part, suffix, value });
+    }
+
+    pub fn len(&self) -> usize {
+        self.writes.len()
+    }
+
+    /// Returns the total length of the key suffixes and the new values.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns the length of a single value that would take as much room in a batch as the writes.
+    pub fn estimated_write_bytes(&self) -> usize {
+        self.bytes + (self.len() + 2) * ELEMENT_OVERHEAD as usize
+    }
+
+    /// Returns by how many elements the writes shrink the collection, or 0 if they do not.
+    pub fn net_removals(&self) -> usize {
+        let removed = self.writes.iter().filter(|it| it.kind == WriteKind::Remove).count();
+        let added = self.writes.iter().filter(|it| matches!(it.kind, WriteKind::Add(_))).count();
+        removed.saturating_sub(added)
+    }
+
+    /// Returns the mean size of the affected elements in bytes.
+    pub fn mean_element_size(&self) -> usize {
+        let total: usize = self.writes.iter().map(|it| it.suffix.len() + it.value.len()).sum();
+        total / self.len().max(1)
+    }
+
+    pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut ElementWrite<'w>> {
+        self.writes.iter_mut()
+    }
+
+    /// Moves the writes with the given key suffixes to the front, in key order. The other writes
+    /// keep their relative order.
+    pub fn move_to_front(&mut self, suffixes: &BTreeSet<&[u8]>) {
+        self.writes.sort_by_cached_key(|write| {
+            let suffix = suffixes.get(&*write.suffix).copied();
+            (suffix.is_none(), suffix)
+        });
+    }
+
+    /// Sorts the writes into key order, so that those to the same block are consecutive.
+    pub fn sort(&mut self) {
+        self.writes.sort_unstable_by(|one, other| {
+            (one.part, &one.suffix).cmp(&(other.part, &other.suffix))
+        });
+    }
+
+    /// Returns whether the writes to the collection `id` at `key` fit into one batch. Many writes
+    /// must be in key order, so that the number of affected blocks can be estimated.
+    pub fn fit_into_batch(
+        &self,
+        cx: &mut Context<'_, '_>,
+        key: &[u8],
+        id: CollectionId,
+    ) -> Result<bool, CommandError> {
+        if self.writes.is_empty() {
+            return Ok(true);
+        }
+        // Allow for the root and owner records too, both of which contain the key.
+        let mut bytes = self.bytes + 2 * key.len();
+        for part in self.writes.chunk_by(|one, next| one.part == next.part) {
+            let changed = part.iter().map(|it| (&*it.suffix, &*it.value));
+            bytes +=
+                Elements::open_all_parts(cx, id).estimate_block_bytes(part[0].part, changed)?;
+        }
+        cx.batch_limits().has_room_for_elements(self.len() + 2, bytes)
+    }
+
+    /// Stages the writes in the open batch. The caller must have checked that they fit.
+    pub fn apply<C: Collection>(
+        &self,
+        cx: &mut Context<'_, '_>,
+        id: CollectionId,
+    ) -> CommandResult {
+        if self.writes.is_empty() {
+            return Ok(());
+        }
+        cx.work_budget().declare_bytes_to_copy(self.bytes)?;
+        let mut elements = Elements::open::<C>(cx, id);
+        for ElementWrite { kind, part, suffix, value } in &self.writes {
+            let update = match kind {
+                WriteKind::Add(order) => ElementUpdate::Add(value, *order),
+                WriteKind::Replace => ElementUpdate::Replace(value),
+                WriteKind::Remove => ElementUpdate::Remove,
+            };
+            elements.change(*part, suffix, update)?;
+        }
+        Ok(())
+    }
+}

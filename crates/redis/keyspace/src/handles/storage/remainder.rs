@@ -1,0 +1,56 @@
+//! Chooses how to remove many elements from a large collection when disk space is low.
+//!
+//! There are two strategies. A command can write a tombstone for each removed record, which takes
+//! about a tenth of the removed bytes. Alternatively, it can write the remaining elements as a new
+//! collection and let the background [sweep](crate::sweep) delete the old one in small steps.
+//!
+//! Either write must fit on the disk before any space is freed, so both strategies are needed. If a
+//! stream has filled the disk, `XTRIM key MAXLEN 0` works only by rewriting. If a list has just
+//! over a million items, `LTRIM key 0 999999` works only with tombstones.
+
+use aryavarth_types::blocks;
+
+use crate::Data;
+
+/// Minimum number of removed elements for which rewriting the rest of the collection is considered
+/// as an alternative to tombstones.
+pub(in crate::handles) const MIN_REMOVALS_FOR_REWRITE: usize = 1000;
+/// Approximate size of an element's tombstone in bytes, which is also the overhead of any element
+/// record.
+pub(in crate::handles) const TOMBSTONE_BYTES: usize = 56;
+/// Approximate overhead of an element within a block, in bytes.
+const IN_BLOCK: usize = 8;
+
+/// Returns whether the free disk space might be too small for a copy of a collection.
+pub(in crate::handles) fn is_disk_space_low(data: &Data) -> bool {
+    data.store.space().is_ok_and(|space| space.free / 2 < data.store.live_bytes())
+}
+
+/// Returns whether to store the `kept` elements as a new collection instead of writing tombstones
+/// for the `removed` ones. `size` computes the size of a typical element in bytes.
+#[inline]
+pub(in crate::handles) fn should_rewrite(
+    data: &Data,
+    kept: usize,
+    removed: usize,
+    size: impl FnOnce() -> usize,
+) -> bool {
+    removed >= MIN_REMOVALS_FOR_REWRITE
+        && is_disk_space_low(data)
+        && is_rewrite_cheaper_than_delete(kept, removed, size())
+}
+
+/// Returns whether rewriting `kept` elements takes less space than tombstones for `removed`
+/// elements, given a typical element `size` in bytes.
+pub(in crate::handles) fn is_rewrite_cheaper_than_delete(
+    kept: usize,
+    removed: usize,
+    size: usize,
+) -> bool {
+    let in_record = match size {
+        ..=blocks::MAX_BLOCK_ITEM_LENGTH => blocks::MAX_BLOCK_LENGTH / (size + IN_BLOCK),
+        _ => 1,
+    };
+    let tombstones = |elements: usize| elements.div_ceil(in_record) * TOMBSTONE_BYTES;
+    kept * (size + IN_BLOCK) + tombstones(kept) < tombstones(removed)
+}
