@@ -1,7 +1,9 @@
 //! Tests that commands read and write only the elements they need, regardless of the collection's
 //! size.
 
-use super::client::{Client, with_client};
+use aryavarth_keyspace::error::NO_MEMORY_TEXT;
+
+use super::client::{Client, try_run, with_client};
 
 /// Number of elements in each large test collection.
 const MANY: usize = 3000;
@@ -200,5 +202,33 @@ fn a_group_with_many_consumers_is_written_in_parts() {
             let reply = check_written(client, command, 800);
             assert!(reply.contains(expected), "{command}: {reply}");
         }
+    });
+}
+
+#[test]
+fn popping_short_members_does_not_rewrite_the_long_ones() {
+    with_client(|client, _| {
+        let long = (0..64).flat_map(|number| ["2".to_owned(), format!("{number:04000}")]);
+        let short = (0..64).flat_map(|number| ["1".to_owned(), number.to_string()]);
+        run_with(client, &["ZADD", "z"], long.chain(short));
+        commit(client);
+        client.run(&["ZPOPMIN", "z", "64"]);
+        let (_, bytes) = client.queue().open_batch_size();
+        assert!(bytes < 100_000, "ZPOPMIN has written {bytes} bytes");
+        assert_eq!(client.run(&["ZCARD", "z"]), ":64\r\n");
+    });
+}
+
+#[test]
+fn a_long_packed_value_is_not_decoded_without_memory() {
+    with_client(|client, _| {
+        client.run(&["ZADD", "z", "1", "a", "2", &"x".repeat(1_200_000)]);
+        client.access.data().client_memory().update_usage(0, usize::MAX / 2);
+        for command in ["ZMSCORE z a b c d e f g h i", "ZRANDMEMBER z -2", "ZRANGESTORE y z 0 -1"] {
+            let words: Vec<&str> = command.split(' ').collect();
+            let error = client.with_context(&words, try_run).unwrap_err();
+            assert_eq!(error.to_string(), NO_MEMORY_TEXT, "{command}");
+        }
+        assert_eq!(client.run(&["ZMSCORE", "z", "a"]), "*1\r\n$1\r\n1\r\n");
     });
 }

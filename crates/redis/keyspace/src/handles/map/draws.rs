@@ -33,7 +33,7 @@ impl SampleWithReplacement {
     ) -> Result<SampleWithReplacement, CommandError> {
         // The reply has `count` elements, however small the collection is.
         cx.work_budget().declare_element_reads(count as u64)?;
-        let (elements, positions) = MapView::<C>::read(cx, key, |view| {
+        let (elements, positions) = MapView::<C>::read_copying(cx, key, |view| {
             let length = view.len()?;
             if count >= length {
                 return Ok((view.sample(length)?, None));
@@ -48,7 +48,6 @@ impl SampleWithReplacement {
             let positions = ranks.iter().map(|rank| distinct.partition_point(|other| other < rank));
             Ok((view.sample(distinct.len())?, Some(positions.collect())))
         })?;
-        cx.check_memory()?;
         let count = if elements.is_empty() { 0 } else { count };
         Ok(SampleWithReplacement { count, elements, positions })
     }

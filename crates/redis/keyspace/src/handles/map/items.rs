@@ -13,7 +13,8 @@ use std::iter;
 use std::ops::{ControlFlow, Range};
 
 use aryavarth_types::elements::{
-    CollectionPart, Element, LIST_POSITION_GAP, decode_position_suffix, encode_position_suffix,
+    CollectionPart, Element, LIST_POSITION_GAP, MAX_UNSPLIT_LENGTH, decode_position_suffix,
+    encode_position_suffix,
 };
 use aryavarth_types::list::{self, Items, List, ListEnd};
 
@@ -170,6 +171,7 @@ impl CollectionMap<'_, List> {
         end: ListEnd,
         count: usize,
     ) -> Result<Vec<ListItem>, CommandError> {
+        self.reserve_copies(cx, end, count, |_| true)?;
         let mut view = self.view(cx);
         let length = view.len()?;
         if length == 0 && count > 0 && self.exists() {
@@ -179,9 +181,30 @@ impl CollectionMap<'_, List> {
         view.copy_range(end.outermost_ranks(count, length), end)
     }
 
+    /// Reserves memory for copies of the first `most` items from the end `from` that satisfy
+    /// `select`. Only a long packed list needs this, because blocks are checked as they are read.
+    #[inline]
+    pub fn reserve_copies(
+        &self,
+        cx: &mut Context<'_, '_>,
+        from: ListEnd,
+        most: usize,
+        select: impl Fn(&[u8]) -> bool,
+    ) -> CommandResult {
+        match &self.storage {
+            Storage::Packed(packed) if packed.bytes.len() > MAX_UNSPLIT_LENGTH => {
+                let values = Items::from_packed(&packed.bytes).iter_from(from);
+                let selected = values.filter(|value| select(value)).take(most);
+                // The vector that collects the items may be only half full.
+                cx.reserve_memory(selected.map(|it| it.len() + 2 * size_of::<ListItem>()).sum())
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Checks that a series of `changes` with `bytes` of new values fits into the batch. A single
     /// change makes this check itself.
-    pub fn reserve(&self, cx: &mut Context<'_, '_>, changes: usize, bytes: usize) -> CommandResult {
+    fn reserve(&self, cx: &mut Context<'_, '_>, changes: usize, bytes: usize) -> CommandResult {
         match &self.storage {
             Storage::Blocks(blocks, _) if !blocks.is_written => {
                 cx.batch_limits().check_elements(changes + 1, bytes + self.key.len())
@@ -231,6 +254,24 @@ impl CollectionMap<'_, List> {
             }
         }
         Ok(length + count)
+    }
+
+    /// Moves `items`, which were [peeked](Self::peek) at the opposite end, to the end `to`.
+    pub fn move_items(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        items: &mut [ListItem],
+        to: ListEnd,
+    ) -> CommandResult {
+        let count = items.len();
+        self.reserve(cx, 2 * count, items.iter().map(|item| item.value.len()).sum())?;
+        // Push first, because only the push can be refused. It leaves the positions of the original
+        // items unchanged, but a push on the left increases their ranks.
+        self.push(cx, to, items)?;
+        if to == ListEnd::Left {
+            items.iter_mut().for_each(|item| item.rank += count);
+        }
+        self.remove_items(cx, items)
     }
 
     /// Replaces the values of `items`, which must be adjacent, with `values` in the same order.

@@ -1,6 +1,7 @@
 //! Reads and modifies the elements of sets, hashes and sorted sets by name.
 
 use aryavarth::UnixMillis;
+use aryavarth_resp::{Args, Reply};
 use aryavarth_types::elements::MAX_ELEMENT_NAME_LENGTH;
 use aryavarth_types::hash::{Fields, Hash};
 use aryavarth_types::map::NamedCollection;
@@ -18,6 +19,41 @@ use crate::handles::write::Event;
 const MAX_LINEAR_SEARCHES: usize = 8;
 
 impl<C: NamedCollection> MapView<'_, '_, '_, C> {
+    /// Like [`read`](Self::read), for a closure that passes `names` names to
+    /// [`get_each`](Self::get_each), which decodes a packed value if there are many of them.
+    #[inline]
+    pub fn read_for_names<R>(
+        cx: &mut Context<'_, '_>,
+        key: &[u8],
+        names: usize,
+        read: impl FnMut(&mut MapView<'_, '_, '_, C>) -> Result<R, CommandError>,
+    ) -> Result<R, CommandError> {
+        if names > MAX_LINEAR_SEARCHES {
+            Self::read_copying(cx, key, read)
+        } else {
+            Self::read(cx, key, read)
+        }
+    }
+
+    /// Replies with an array that has one entry for each of `names` in the collection at `key`.
+    /// `show` writes the entry, given the element's value or `None` if it is absent.
+    #[inline]
+    pub fn reply_with_each(
+        cx: &mut Context<'_, '_>,
+        key: &[u8],
+        names: Args<'_>,
+        reply: &mut Reply<'_>,
+        show: impl Fn(Option<C::Value<'_>>, &mut Reply<'_>),
+    ) -> CommandResult {
+        let start = reply.buffer().len();
+        Self::read_for_names(cx, key, names.len(), |view| {
+            // The store may repeat the read, in which case the earlier output is discarded.
+            reply.buffer().truncate(start);
+            reply.array_header(names.len());
+            view.get_each(names.iter(), |value| show(value, reply))
+        })
+    }
+
     /// Calls `take` with the value of `name`, or returns `None` if there is no such element. If
     /// `take` is called twice, its last result is returned.
     #[inline]

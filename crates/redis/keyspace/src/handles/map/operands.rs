@@ -12,7 +12,8 @@
 //! - If it is much larger than the driving set, each member is looked up by name.
 //! - If the sizes are similar and the driving set is in blocks too, both are read side by side, as
 //!   in a merge join. This works because all sets order their blocks by the same hash of the names.
-//! - Otherwise it is loaded into memory once the lookups have cost as much as loading it would.
+//! - Otherwise a difference loads it into memory once the lookups have cost as much as loading it
+//!   would. An intersection keeps using lookups, so that it needs no memory for its larger sets.
 
 use std::cmp::{Ordering, Reverse};
 use std::ops::ControlFlow;
@@ -185,6 +186,7 @@ impl SetOperands {
         first.prepare_merges(cx, others);
         std::mem::take(first).each(cx, most, |cx, member, score| {
             for other in &mut *others {
+                other.load_if_searched_often(cx)?;
                 if other.find(cx, member)?.is_some() {
                     return Ok(ControlFlow::Continue(()));
                 }
@@ -258,7 +260,10 @@ impl Operand {
             return;
         }
         // Each cursor has its own buffer, so their number must not be left to the client.
-        let similar = others.iter_mut().filter(|it| it.length <= self.length * READS_PER_LOOKUP);
+        let similar = others.iter_mut().filter(|it| {
+            matches!(it.members, Members::Large { .. })
+                && it.length <= self.length * READS_PER_LOOKUP
+        });
         for other in similar.take(MAX_MERGED_SETS) {
             if let Members::Large { root, merge, .. } = &mut other.members {
                 let cursor = Elements::open_parts(cx, root.id, NAMES).full_scan_cursor();
@@ -282,7 +287,7 @@ impl Operand {
             Members::Plain(set) => Ok(set.contains(member).then_some(1.0)),
             Members::Scored(members) => Ok(members.find(member).map(|row| members.value_at(row))),
             Members::Large { merge: Some(cursor), .. } => cursor.find(cx, member),
-            Members::Large { root, searches, .. } if *searches * READS_PER_LOOKUP < self.length => {
+            Members::Large { root, searches, .. } => {
                 *searches += 1;
                 cx.work_budget().record_element_read()?;
                 if member.len() > MAX_ELEMENT_NAME_LENGTH {
@@ -292,17 +297,22 @@ impl Operand {
                 let score = Elements::open_parts(cx, root.id, NAMES).read(&key, read_score)?;
                 score.map(|score| score.ok_or(MALFORMED)).transpose()
             }
-            Members::Large { .. } => {
-                let mut members = InsertionOrderedMap::default();
-                std::mem::take(self).each(cx, usize::MAX, |_, member, score| {
-                    push_member(&mut members, member, score);
-                    Ok(ControlFlow::Continue(()))
-                })?;
-                let score = members.find(member).map(|row| members.value_at(row));
-                *self = Operand { length: members.len(), members: Members::Scored(members) };
-                Ok(score)
-            }
         }
+    }
+
+    /// Loads a set in blocks into memory if its lookups have cost as much as loading it would.
+    fn load_if_searched_often(&mut self, cx: &mut Context<'_, '_>) -> CommandResult {
+        if let Members::Large { searches, merge: None, .. } = self.members
+            && searches * READS_PER_LOOKUP >= self.length
+        {
+            let mut members = InsertionOrderedMap::default();
+            std::mem::take(self).each(cx, usize::MAX, |_, member, score| {
+                push_member(&mut members, member, score);
+                Ok(ControlFlow::Continue(()))
+            })?;
+            *self = Operand { length: members.len(), members: Members::Scored(members) };
+        }
+        Ok(())
     }
 
     /// Calls `visit` with each member and its score. `most` is the same hint as in

@@ -252,11 +252,13 @@ impl PendingChanges {
         let both = row.stored.zip(row.current);
         let keeps_part =
             both.is_some_and(|(old, new)| old.deadline.is_some() == new.deadline.is_some());
-        if let Some((part, value)) = row.stored.filter(|_| !keeps_part).map(primary) {
-            writes.push(WriteKind::Remove, part, suffix.into(), value);
+        let mut kind = WriteKind::ADD;
+        match row.stored.map(primary) {
+            Some((_, value)) if keeps_part => kind = WriteKind::Replace { old_length: value.len() },
+            Some((part, value)) => writes.push(WriteKind::Remove, part, suffix.into(), value),
+            None => {}
         }
         if let Some((part, value)) = row.current.map(primary) {
-            let kind = if keeps_part { WriteKind::Replace } else { WriteKind::ADD };
             writes.push(kind, part, suffix.into(), value);
         }
         if has_scores::<C>() || both.is_none_or(|(old, new)| old.deadline != new.deadline) {

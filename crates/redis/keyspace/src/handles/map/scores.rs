@@ -22,6 +22,9 @@ use crate::handles::storage::remainder;
 const MIN_REMOVALS_FOR_COPY: usize = 64;
 /// Maximum size in bytes of the members that are copied to avoid removing the others one by one.
 const MAX_COPIED_BYTES: usize = 1 << 20;
+/// Maximum number of bytes that are copied for each removed member. A removal writes about two
+/// tombstones and a copy writes each member twice, so a copy writes up to about four times as much.
+const COPIED_BYTES_PER_REMOVAL: usize = 4 * remainder::TOMBSTONE_BYTES;
 
 impl MapView<'_, '_, '_, SortedSet> {
     /// Returns the rank and the score of `member`, if it exists.
@@ -232,6 +235,7 @@ fn copy_remainder(
     {
         return Ok(None);
     }
+    let max_bytes = MAX_COPIED_BYTES.min(removed.len() * COPIED_BYTES_PER_REMOVAL);
     let mut bytes = Vec::new();
     sorted_set::write_header(&mut bytes, blocks.root.compact.is_some(), kept);
     let mut elements = blocks.elements::<SortedSet>(cx);
@@ -242,7 +246,7 @@ fn copy_remainder(
             let element = cursor.next(&mut elements)?.ok_or(MALFORMED)?;
             let (score, member) = decode_score_suffix(element.suffix()).ok_or(MALFORMED)?;
             sorted_set::write_entry(&mut bytes, member, score);
-            if bytes.len() > MAX_COPIED_BYTES {
+            if bytes.len() > max_bytes {
                 return Ok(None);
             }
         }

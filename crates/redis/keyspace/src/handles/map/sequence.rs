@@ -40,7 +40,7 @@ pub fn read_elements(
 
 /// Reads only a range of a list or sorted set. `select` maps the collection's length to the
 /// wanted indexes, counted from the end `first`. Returns `None` if the key holds no such
-/// collection.
+/// collection or changes its type concurrently, in which case the caller uses [`read_elements`].
 pub fn read_element_range(
     cx: &mut Context<'_, '_>,
     key: &[u8],
@@ -54,7 +54,8 @@ pub fn read_element_range(
             ListEnd::Right => length - selected.end..length - selected.start,
         }
     };
-    match cx.look_up(key, |entry| ValueType::from_record(entry.tag, entry.value))?.flatten() {
+    let value_type = cx.look_up(key, |entry| ValueType::from_record(entry.tag, entry.value))?;
+    let found = match value_type.flatten() {
         Some(ValueType::List) => MapView::<List>::read_existing(cx, key, |list| {
             let ranks = ranks(list.len()?);
             Ok(list.copy_range(ranks, first)?.into_iter().map(|item| item.value).collect())
@@ -66,5 +67,10 @@ pub fn read_element_range(
             Ok(members)
         }),
         _ => Ok(None),
+    };
+    match found {
+        // A read holds no lock, so another client may change the type between the two lookups.
+        Err(CommandError::WrongType) => Ok(None),
+        found => found,
     }
 }

@@ -12,7 +12,7 @@ use aryavarth_types::map::PackedCollection;
 use aryavarth_types::types::{Collection, ValueType};
 
 use crate::Context;
-use crate::error::{CommandError, CommandResult};
+use crate::error::{CommandError, CommandResult, NO_MEMORY};
 use crate::handles::collections::{CollectionLookup, MALFORMED};
 use crate::handles::elements::{CollectionRoot, ElementCursor, Elements};
 
@@ -76,6 +76,30 @@ impl<'v, 'c, 's, C: PackedCollection> MapView<'v, 'c, 's, C> {
             Some(result) => Ok(result),
             None => read(&mut MapView::new(Source::Packed(C::EMPTY, UnixMillis(0)))),
         }
+    }
+
+    /// Like [`read`](Self::read), for a closure that copies or decodes elements. Memory for a copy
+    /// of a packed value is reserved first, because a long name keeps a value of any size packed.
+    pub fn read_copying<R>(
+        cx: &mut Context<'_, '_>,
+        key: &[u8],
+        mut read: impl FnMut(&mut MapView<'_, '_, '_, C>) -> Result<R, CommandError>,
+    ) -> Result<R, CommandError> {
+        let now = expiry_time::<C>(cx);
+        let found = cx.with_memory_meter(|cx, memory| {
+            cx.collections().find_collection(key, C::TYPE, |entry| {
+                let fits = memory.reserve(entry.value.len());
+                fits.then(|| read(&mut MapView::new(Source::Packed(entry.value, now))))
+            })
+        })?;
+        let result = match found {
+            CollectionLookup::Missing => read(&mut MapView::new(Source::Packed(C::EMPTY, now)))?,
+            CollectionLookup::Small(result) => result.ok_or(NO_MEMORY)??,
+            CollectionLookup::Large(root) => {
+                read(&mut MapView::new(Source::Blocks(cx, &Blocks::new(root))))?
+            }
+        };
+        cx.check_memory().map(|()| result)
     }
 
     /// Like [`read`](Self::read), for a closure that writes to `reply`. If the closure is called

@@ -19,7 +19,10 @@ use crate::handles::elements::Elements;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::handles) enum WriteKind {
     Add(InsertionOrder),
-    Replace,
+    /// Replaces a value of `old_length` bytes.
+    Replace {
+        old_length: usize,
+    },
     Remove,
 }
 
@@ -117,7 +120,14 @@ impl<'w> ElementWrites<'w> {
         // Allow for the root and owner records too, both of which contain the key.
         let mut bytes = self.bytes + 2 * key.len();
         for part in self.writes.chunk_by(|one, next| one.part == next.part) {
-            let changed = part.iter().map(|it| (&*it.suffix, &*it.value));
+            let changed = part.iter().map(|it| match it.kind {
+                // A replacement rewrites a block if either the old or the new value is short enough
+                // to be stored in one. The estimate depends only on the length of the value.
+                WriteKind::Replace { old_length } => {
+                    (&*it.suffix, &it.value[..old_length.min(it.value.len())])
+                }
+                WriteKind::Add(_) | WriteKind::Remove => (&*it.suffix, &*it.value),
+            });
             bytes +=
                 Elements::open_all_parts(cx, id).estimate_block_bytes(part[0].part, changed)?;
         }
@@ -138,7 +148,7 @@ impl<'w> ElementWrites<'w> {
         for ElementWrite { kind, part, suffix, value } in &self.writes {
             let update = match kind {
                 WriteKind::Add(order) => ElementUpdate::Add(value, *order),
-                WriteKind::Replace => ElementUpdate::Replace(value),
+                WriteKind::Replace { .. } => ElementUpdate::Replace(value),
                 WriteKind::Remove => ElementUpdate::Remove,
             };
             elements.change(*part, suffix, update)?;

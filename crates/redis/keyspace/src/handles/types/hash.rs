@@ -95,10 +95,7 @@ impl HashHandle<'_, '_, '_> {
         reply: &mut Reply<'_>,
         show: impl Fn(Option<FieldValue<'_>>, &mut Reply<'_>),
     ) -> CommandResult {
-        MapView::<Hash>::reply(self.cx, self.key, reply, |hash, reply| {
-            reply.array_header(names.len());
-            hash.get_each(names.iter(), |value| show(value, reply))
-        })
+        MapView::<Hash>::reply_with_each(self.cx, self.key, names, reply, show)
     }
 
     /// Replies with all fields. `header` starts the reply given the field count, and `show` writes
@@ -130,8 +127,7 @@ impl HashHandle<'_, '_, '_> {
 
     /// Returns up to `count` distinct fields, chosen at random.
     pub fn sample(&mut self, count: usize) -> Result<Sample, CommandError> {
-        let sample = MapView::<Hash>::read(self.cx, self.key, |view| view.sample(count))?;
-        self.cx.check_memory().map(|()| sample)
+        MapView::<Hash>::read_copying(self.cx, self.key, |view| view.sample(count))
     }
 
     /// Draws `count` random fields, which may repeat.

@@ -178,6 +178,7 @@ impl ListHandle<'_, '_, '_> {
     ) -> Result<usize, CommandError> {
         let cx = &mut *self.cx;
         let mut list = CollectionMap::<List>::open(cx, self.key)?;
+        list.reserve_copies(cx, end, most, |value| value == item)?;
         let search = ListSearch::first_matches(end, most);
         let found = search.find(&mut list.view(cx), item, |it| it.to_item())?;
         if !found.is_empty() {

@@ -48,9 +48,8 @@ impl SetHandle<'_, '_, '_> {
         members: Args<'_>,
         reply: &mut Reply<'_>,
     ) -> CommandResult {
-        MapView::<Set>::reply(self.cx, self.key, reply, |set, reply| {
-            reply.array_header(members.len());
-            set.get_each(members.iter(), |found| reply.integer(i64::from(found.is_some())))
+        MapView::<Set>::reply_with_each(self.cx, self.key, members, reply, |found, reply| {
+            reply.integer(i64::from(found.is_some()))
         })
     }
 
@@ -69,8 +68,7 @@ impl SetHandle<'_, '_, '_> {
 
     /// Returns up to `count` distinct members, chosen at random.
     pub fn sample(&mut self, count: usize) -> Result<Sample, CommandError> {
-        let sample = MapView::<Set>::read(self.cx, self.key, |view| view.sample(count))?;
-        self.cx.check_memory().map(|()| sample)
+        MapView::<Set>::read_copying(self.cx, self.key, |view| view.sample(count))
     }
 
     /// Draws `count` random members, which may repeat.

@@ -79,7 +79,7 @@ impl SortedSetHandle<'_, '_, '_> {
 
     /// Returns the score of each of `members`, or `None` for any that is absent.
     pub fn scores(&mut self, members: &[&[u8]]) -> Result<Vec<Option<f64>>, CommandError> {
-        MapView::<SortedSet>::read(self.cx, self.key, |set| {
+        MapView::<SortedSet>::read_for_names(self.cx, self.key, members.len(), |set| {
             let mut scores = Vec::with_capacity(members.len());
             set.get_each(members.iter().copied(), |score| scores.push(score))?;
             Ok(scores)
@@ -129,7 +129,7 @@ impl SortedSetHandle<'_, '_, '_> {
 
     /// Returns a copy of the members selected by `slice`.
     pub fn slice(&mut self, slice: &MemberSlice<'_>) -> Result<SortedSet, CommandError> {
-        MapView::<SortedSet>::read(self.cx, self.key, |set| {
+        MapView::<SortedSet>::read_copying(self.cx, self.key, |set| {
             let ranks = slice.rank_range(set)?;
             let mut members = SortedSet::default();
             set.range(ranks, ListEnd::Left, |member, score| members.push(member, score))?;
@@ -139,8 +139,7 @@ impl SortedSetHandle<'_, '_, '_> {
 
     /// Returns up to `count` distinct members, chosen at random.
     pub fn sample(&mut self, count: usize) -> Result<Sample, CommandError> {
-        let sample = MapView::<SortedSet>::read(self.cx, self.key, |view| view.sample(count))?;
-        self.cx.check_memory().map(|()| sample)
+        MapView::<SortedSet>::read_copying(self.cx, self.key, |view| view.sample(count))
     }
 
     /// Draws `count` random members, which may repeat.

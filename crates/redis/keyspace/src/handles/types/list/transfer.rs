@@ -78,12 +78,13 @@ impl ListTransfer {
             items.reverse();
         }
         if source == target {
-            self.rotate(cx, source, &mut list, &items)?;
+            self.rotate(cx, source, &mut list, &mut items)?;
         } else {
             let mut other = CollectionMap::<List>::open(cx, target)?;
             // Check both writes together, so that either both lists are written or neither is.
             let added: usize = items.iter().map(|item| item.value.len() + ITEM_OVERHEAD).sum();
-            let sizes = [(target, other.unsaved_size().1 + added), list.unsaved_size()];
+            let existing = if other.exists() { other.unsaved_size().1 } else { 0 };
+            let sizes = [(target, existing + added), list.unsaved_size()];
             cx.batch_limits().check_writes(sizes.into_iter())?;
             cx.write_atomically(|cx| {
                 push_onto(cx, &mut other, self.to, &items)?;
@@ -103,24 +104,21 @@ impl ListTransfer {
         cx: &mut Context<'_, '_>,
         key: &[u8],
         list: &mut CollectionMap<'_, List>,
-        items: &[ListItem],
+        items: &mut [ListItem],
     ) -> CommandResult {
         let ListTransfer { from, to, order, .. } = self;
-        let mut values: Vec<&[u8]> = items.iter().map(AsRef::as_ref).collect();
         // The description may have one command per item and exceed the memory budget, so it is
         // built before anything is written.
-        let change = ChangeCommands::partial_update(cx, key, |it| it.rotate((from, to), &values));
+        let change = ChangeCommands::partial_update(cx, key, |it| {
+            let values: Vec<&[u8]> = items.iter().map(AsRef::as_ref).collect();
+            it.rotate((from, to), &values);
+        });
         change.record_writes(cx, |cx| {
             if from == to && items.len() > 1 && order == TransferOrder::OneByOne {
-                values.reverse();
+                let values: Vec<&[u8]> = items.iter().rev().map(AsRef::as_ref).collect();
                 list.replace_items(cx, items, &values)?;
             } else if from != to && items.len() < list.view(cx).len()? {
-                list.reserve(cx, 2 * items.len(), values.iter().map(|value| value.len()).sum())?;
-                // Push first, because only the push can be refused. It may change the ranks of the
-                // original items, so they have to be located again.
-                list.push(cx, to, items)?;
-                let originals = list.peek(cx, from, items.len())?;
-                list.remove_items(cx, &originals)?;
+                list.move_items(cx, items, to)?;
             }
             list.finish(cx, pushed(to), |it| it.abandon())?;
             cx.add_event(key, popped(from));

@@ -80,7 +80,7 @@ impl LargeStreamElements {
             }
             match old.next_if(|(suffix, _)| *suffix == element.0) {
                 Some((_, value)) if value == element.1 => {}
-                Some(_) => write(WriteKind::Replace, element),
+                Some((_, value)) => write(WriteKind::Replace { old_length: value.len() }, element),
                 None => write(WriteKind::ADD, element),
             }
         }
