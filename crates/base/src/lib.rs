@@ -14,6 +14,7 @@
 
 #[cfg(feature = "blocking")]
 pub mod blocking;
+pub mod buffer;
 pub mod clock;
 pub mod containment;
 pub mod heap;

@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use aryavarth_base::buffer::resize_with_zeros;
 use aryavarth_base::clock;
 use aryavarth_connections::clients::{Client, ConnectionOrigin};
 use aryavarth_connections::net::OutputBuffer;
@@ -230,7 +231,7 @@ impl Connection {
                 if self.is_unauthenticated() { room } else { room.max(growth(have, missing)) };
             input.reserve_exact(more);
         }
-        input.resize(have + room, 0);
+        resize_with_zeros(&mut input, have + room);
         let arrived = self.read(&mut input[have..]);
         let bytes = if let ReadOutcome::Bytes(bytes) = arrived { bytes } else { 0 };
         input.truncate(have + bytes);

@@ -6,6 +6,7 @@
 
 use std::ops::Range;
 
+use aryavarth_base::buffer::resize_with_zeros;
 use aryavarth_types::chunks::{
     self, ChangedChunk, EXTENT, UNIT, align_to_unit, chunk_key_suffix, fragments,
 };
@@ -211,11 +212,11 @@ impl ChunkedString {
             let from = first.max(bytes.start);
             let to = bytes.end.min(first + chunk.len());
             if from < to {
-                into.resize(before + from - bytes.start, 0);
+                resize_with_zeros(into, before + from - bytes.start);
                 into.extend_from_slice(&chunk[from - first..to - first]);
             }
         })?;
-        into.resize(before + bytes.len(), 0);
+        resize_with_zeros(into, before + bytes.len());
         Ok(())
     }
 
