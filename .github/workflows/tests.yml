@@ -36,7 +36,7 @@ jobs:
         with:
           persist-credentials: false
       - run: cargo build --locked
-      - run: cargo test --locked --package aryavarth --package aryavarth-types --package aryavarth-resp
+      - run: cargo test --locked --package aryavarth --package aryavarth-store-tests --package aryavarth-types --package aryavarth-resp
       - run: cargo test --locked --package aryavarth-server --test golden
 
   source:

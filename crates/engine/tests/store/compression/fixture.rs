@@ -9,7 +9,7 @@ use aryavarth::disk::sim::SimDisk;
 use super::{check, compressed, segments};
 
 fn folder() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/dictionary/segments")
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../fixtures/dictionary/segments")
 }
 
 #[test]
