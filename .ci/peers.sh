@@ -24,9 +24,15 @@ run_lifecycle() {
 
 # Runs a fixed number of seeds rather than for a fixed time, so that every machine runs the same scripts.
 lifecycle() {
-    run_lifecycle --setting topology=single --seeds 0..16 --length 6 --jobs 2
-    run_lifecycle --setting topology=replicated --seeds 16..20 --length 4 --jobs 2
-    run_lifecycle --setting topology=sharded --seeds 20..24 --length 4 --jobs 2
+    run_lifecycle --setting topology=single --seeds 0..4 --length 6 --jobs 2
+    run_lifecycle --setting topology=replicated --seeds 16..17 --length 4
+    run_lifecycle --setting topology=sharded --seeds 20..21 --length 4
+}
+
+more_lifecycle() {
+    run_lifecycle --setting topology=single --seeds 4..16 --length 6 --jobs 2
+    run_lifecycle --setting topology=replicated --seeds 17..20 --length 4 --jobs 2
+    run_lifecycle --setting topology=sharded --seeds 21..24 --length 4 --jobs 2
     run_lifecycle --event follow-dying-source,follow-itself,restart-while-following --seeds 0..4 --length 3 --jobs 2
     run_lifecycle --event compress,kill,backup-server,be-followed,export-rdb --seeds 0..2 --length 4 --jobs 2
     run_lifecycle --jobs 2 --replay tests/lifecycle/scripts/*.txt
@@ -44,10 +50,10 @@ lifecycle() {
 # The runs mostly wait for replicas and Sentinels, so many overlap.
 procedures() {
     run_lifecycle --procedures --jobs 8 --replay tests/lifecycle/procedures/*.txt
-    run_lifecycle --procedures --jobs 8 --seeds 0..12 --length 4
 }
 
 more_procedures() {
+    run_lifecycle --procedures --jobs 8 --seeds 0..12 --length 4
     local model
     for model in valkey-9.1 redis-7.0; do
         run_lifecycle --procedures --jobs 8 --setting "model=$model" --replay tests/lifecycle/procedures/*.txt

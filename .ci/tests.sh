@@ -4,7 +4,13 @@ tests() {
     grep -qE '^cargo test --workspace( +#|$)' README.md || fail "README.md does not test with: cargo test --workspace"
     # The programs come first, so that applications run while the tests are compiled.
     build_programs
-    cargo test --workspace --no-fail-fast
+    TEST_DEPTH=quick cargo test --workspace --no-fail-fast
+}
+
+# Runs the same tests as the step "tests", but with all their seeds, crash points and variants.
+unsampled_tests() {
+    build_programs
+    cargo test --workspace --tests --no-fail-fast
 }
 
 # Runs the commands in the README and the first guide against the test binaries.
@@ -127,16 +133,16 @@ interleavings() {
 }
 
 exhaustive_crashes() {
-    ARYAVARTH_EXHAUSTIVE=1 must_test run_built crates/engine simulated crash::
-    ARYAVARTH_EXHAUSTIVE=1 marked_tests 'exhaustive;'
-    ARYAVARTH_EXHAUSTIVE=1 must_test run_built crates/tools/cli command_line survives_kill_9
+    TEST_DEPTH=exhaustive must_test run_built crates/engine simulated crash::
+    TEST_DEPTH=exhaustive marked_tests 'exhaustive;'
+    TEST_DEPTH=exhaustive must_test run_built crates/tools/cli command_line survives_kill_9
 }
 
 # Runs only single-threaded tests on the simulated disk, whose results do not depend on timing.
 exhaustive_corruption() {
-    ARYAVARTH_EXHAUSTIVE=1 must_test run_built crates/engine simulated corruption::
-    ARYAVARTH_EXHAUSTIVE=1 must_test run_built crates/engine simulated replicated::
-    ARYAVARTH_EXHAUSTIVE=1 must_test run_built crates/engine aryavarth random_steps
+    TEST_DEPTH=exhaustive must_test run_built crates/engine simulated corruption::
+    TEST_DEPTH=exhaustive must_test run_built crates/engine simulated replicated::
+    TEST_DEPTH=exhaustive must_test run_built crates/engine aryavarth random_steps
 }
 
 exhaustive_ordered() {
@@ -155,17 +161,23 @@ exhaustive_compressed() {
 
 exhaustive_faults() {
     # Crash the server at every disk call. The "tests" step covers only a sample of the calls.
-    ARYAVARTH_EXHAUSTIVE=1 must_test run_built crates/server/server faults crash:: divided:: scripts::
+    TEST_DEPTH=exhaustive must_test run_built crates/server/server faults crash:: divided:: scripts::
 }
 
 # Simulates complete nodes with a range of seeds. A failing seed prints the command that replays it.
 simulation() {
     build_programs
-    # The tests run seed 0. 64 is CLEAN_SEEDS in tests/sim/tests/simulation.rs.
-    "$PROGRAMS/aryavarth-sim" --seeds 1..64
+    "$PROGRAMS/aryavarth-sim" --seeds 1..9
+    "$PROGRAMS/aryavarth-sim" --seeds 3000000..3000001 # a replicated server with logs that exceed the memory
+}
+
+more_simulation() {
+    build_programs
+    # 64 is CLEAN_SEEDS in tests/sim/tests/simulation.rs.
+    "$PROGRAMS/aryavarth-sim" --seeds 9..64
     "$PROGRAMS/aryavarth-sim" --seeds 1000005..1000015 # a replicated server
     "$PROGRAMS/aryavarth-sim" --seeds 2000001..2000009 # logs that exceed the memory
-    "$PROGRAMS/aryavarth-sim" --seeds 3000000..3000004 # both
+    "$PROGRAMS/aryavarth-sim" --seeds 3000001..3000004 # both
     # Raft alone. 10,000 is CI_SEED_COUNT in crates/cluster/raft/src/seeds/mod.rs.
     SEEDS=10000 must_test run_built crates/cluster/raft aryavarth_raft no_seed_breaks_a_guarantee
 }
@@ -194,13 +206,18 @@ fuzzing() {
 fuzzed_servers() {
     need_programs python3
     build_programs
+    # Before all formats had one validator, the first episode of each seed stored a key that no backup could restore.
+    tests/fuzz/server/run --programs "$PROGRAMS" --seeds 1..3 --commands 1000
+}
+
+more_fuzzed_servers() {
+    need_programs python3
+    build_programs
     # Before the allocator measured memory, seed 3 exceeded the limits by indexing, and seed 114 by an aggregation.
     # The check of copies deletes long values, so these seeds would no longer reach the same state with it.
     tests/fuzz/server/run --programs "$PROGRAMS" --seeds 3..4 --without-copies
     tests/fuzz/server/run --programs "$PROGRAMS" --seeds 114..115 --without-copies
     tests/fuzz/server/run --programs "$PROGRAMS" --seeds 19..20 --without-copies
-    # Before all formats had one validator, the first episode of each seed stored a key that no backup could restore.
-    tests/fuzz/server/run --programs "$PROGRAMS" --seeds 1..3 --commands 1000
     tests/fuzz/server/run --programs "$PROGRAMS" --seeds 20..21 --commands 1000 --topology replicated
     touch "$SCRATCH/planted"
     if TMPDIR=$SCRATCH PLANTED_PANIC=$SCRATCH/planted tests/fuzz/server/run --programs "$PROGRAMS" --seeds 0..1 >"$SCRATCH/report" 2>&1; then

@@ -278,14 +278,13 @@ pub fn operations(bytes: &[u8]) {
 
 // --- random input without a fuzzer ---
 
-/// Calls `target` with `times` random inputs of up to `most` bytes, or fifty times as many with
-/// `ARYAVARTH_EXHAUSTIVE=1`. The seeds are fixed, so failures are reproducible.
+/// Calls `target` with `times` random inputs of up to `most` bytes. The seeds are fixed, so
+/// failures are reproducible.
 ///
 /// # Panics
 /// Panics if the target does, with the seed in the message.
 pub fn run_with_random_inputs(times: u64, most: usize, target: impl Fn(&[u8])) {
-    let factor = if std::env::var_os("ARYAVARTH_EXHAUSTIVE").is_some() { 50 } else { 1 };
-    for seed in 1..=times * factor {
+    for seed in 1..=times {
         let mut random = Random::new(seed);
         let length = random.below(most as u64 + 1);
         let bytes: Vec<u8> = (0..length).map(|_| random.u64() as u8).collect();

@@ -208,6 +208,8 @@ fn pairs(configuration: &Configuration, events: &[&Event]) -> BTreeSet<Pair> {
 
 #[cfg(test)]
 mod tests {
+    use aryavarth_testkit::sample;
+
     use super::*;
 
     #[test]
@@ -216,6 +218,7 @@ mod tests {
             ScriptConstraints { events: EVENTS.iter().collect(), settings: Vec::new(), length: 12 };
         let mut coverage = Coverage::new();
         assert!(coverage.impossible.contains(&("topology=single".into(), "failover".into())));
+        coverage.missing = sample(coverage.missing, 32).collect();
         let mut events = 0;
         for seed in 0..100 {
             let script = coverage.generate_script(seed, &demands, 12).unwrap();

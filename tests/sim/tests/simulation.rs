@@ -10,8 +10,9 @@ use aryavarth::planted::PlantedBug;
 use aryavarth_sim::simulation::{
     FIRST_LOW_MEMORY_SEED, FIRST_REPLICATED_SEED, Outcome, TraceMode, run,
 };
+use aryavarth_testkit::quick_or_full;
 
-/// `.ci/run` already runs all seeds below this number without a planted bug.
+/// `.ci/run full` already runs all seeds below this number without a planted bug.
 const CLEAN_SEEDS: u64 = 64;
 
 fn clean(seed: u64) -> Outcome {
@@ -46,7 +47,9 @@ fn further_seeds_give_the_same_events_each_time() {
 #[test]
 fn a_replicated_server_is_linearizable_through_every_node() {
     let first = clean(FIRST_REPLICATED_SEED);
-    assert_eq!(first.trace, clean(FIRST_REPLICATED_SEED).trace);
+    if quick_or_full(false, true) {
+        assert_eq!(first.trace, clean(FIRST_REPLICATED_SEED).trace);
+    }
     assert!(first.calls.1 > 10);
 }
 
@@ -61,7 +64,9 @@ fn a_replicated_server_is_linearizable_under_further_seeds() {
 #[test]
 fn nodes_with_little_memory_are_linearizable() {
     let first = clean(FIRST_LOW_MEMORY_SEED);
-    assert_eq!(first.trace, clean(FIRST_LOW_MEMORY_SEED).trace);
+    if quick_or_full(false, true) {
+        assert_eq!(first.trace, clean(FIRST_LOW_MEMORY_SEED).trace);
+    }
     assert!(first.calls.1 > 10);
 }
 
@@ -123,134 +128,134 @@ fn find(bug: PlantedBug, last: u64) -> (u64, String) {
 }
 
 #[test]
-#[ignore = "planted bug; `.ci/run` runs it"]
+#[ignore = "planted bug; `.ci/run full` runs it"]
 fn acknowledging_before_the_sync_is_found() {
     find(PlantedBug::AckBeforeSync, 0);
 }
 
 #[test]
-#[ignore = "planted bug; `.ci/run` runs it"]
+#[ignore = "planted bug; `.ci/run full` runs it"]
 fn counting_a_commit_wrongly_is_found() {
     find(PlantedBug::CommitMiscounted, 0);
 }
 
 #[test]
-#[ignore = "planted bug; `.ci/run` runs it"]
+#[ignore = "planted bug; `.ci/run full` runs it"]
 fn applying_before_the_commit_is_found() {
     find(PlantedBug::AppliedBeforeCommitted, 0);
 }
 
 #[test]
-#[ignore = "planted bug; `.ci/run` runs it"]
+#[ignore = "planted bug; `.ci/run full` runs it"]
 fn forgetting_truncations_at_a_restart_is_found() {
     find(PlantedBug::TruncationForgotten, 2);
 }
 
 #[test]
-#[ignore = "planted bug; `.ci/run` runs it"]
+#[ignore = "planted bug; `.ci/run full` runs it"]
 fn reading_before_the_leader_is_ready_is_found() {
     find(PlantedBug::ReadBeforeReady, 8);
 }
 
 #[test]
-#[ignore = "planted bug; `.ci/run` runs it"]
+#[ignore = "planted bug; `.ci/run full` runs it"]
 fn a_stale_overlay_after_a_change_of_leaders_is_found() {
     find(PlantedBug::StaleOverlay, 7);
 }
 
 #[test]
-#[ignore = "planted bug; `.ci/run` runs it"]
+#[ignore = "planted bug; `.ci/run full` runs it"]
 fn a_snapshot_without_its_tail_is_found() {
     find(PlantedBug::SnapshotWithoutTail, 7);
 }
 
 #[test]
-#[ignore = "planted bug; `.ci/run` runs it"]
+#[ignore = "planted bug; `.ci/run full` runs it"]
 fn a_purge_that_comes_too_early_is_found() {
     find(PlantedBug::PurgeTooEarly, 2);
 }
 
 #[test]
-#[ignore = "planted bug; `.ci/run` runs it"]
+#[ignore = "planted bug; `.ci/run full` runs it"]
 fn a_node_that_trusts_only_its_own_clock_is_found() {
     find(PlantedBug::ClockNotCompared, 9);
 }
 
 #[test]
-#[ignore = "planted bug; `.ci/run` runs it"]
+#[ignore = "planted bug; `.ci/run full` runs it"]
 fn a_stale_follower_read_is_found() {
     find(PlantedBug::FollowerDoesNotWait, 3);
 }
 
 #[test]
-#[ignore = "planted bug; `.ci/run` runs it"]
+#[ignore = "planted bug; `.ci/run full` runs it"]
 fn a_snapshot_without_what_was_written_before_a_split_is_found() {
     find(PlantedBug::SplitKeysNotCopied, 5);
 }
 
 #[test]
-#[ignore = "planted bug; `.ci/run` runs it"]
+#[ignore = "planted bug; `.ci/run full` runs it"]
 fn a_leader_that_keeps_serving_during_a_split_is_found() {
     find(PlantedBug::SplitNotBarred, 8);
 }
 
 #[test]
-#[ignore = "planted bug; `.ci/run` runs it"]
+#[ignore = "planted bug; `.ci/run full` runs it"]
 fn a_leader_that_does_not_know_of_a_split_is_found() {
     find(PlantedBug::SplitNotNoticed, 5);
 }
 
 #[test]
-#[ignore = "planted bug; `.ci/run` runs it"]
+#[ignore = "planted bug; `.ci/run full` runs it"]
 fn a_lost_entry_of_a_stream_is_found() {
     find(PlantedBug::StreamEntryLost, 4);
 }
 
 #[test]
-#[ignore = "planted bug; `.ci/run` runs it"]
+#[ignore = "planted bug; `.ci/run full` runs it"]
 fn an_entry_that_a_group_reads_twice_is_found() {
     find(PlantedBug::StreamEntryRepeated, 4);
 }
 
 #[test]
-#[ignore = "planted bug; `.ci/run` runs it"]
+#[ignore = "planted bug; `.ci/run full` runs it"]
 fn a_lost_pending_entry_is_found() {
     find(PlantedBug::PendingEntryLost, 4);
 }
 
 #[test]
-#[ignore = "planted bug; `.ci/run` runs it"]
+#[ignore = "planted bug; `.ci/run full` runs it"]
 fn an_entry_that_is_acknowledged_twice_is_found() {
     find(PlantedBug::AcknowledgmentLost, 4);
 }
 
 #[test]
-#[ignore = "planted bug; `.ci/run` runs it"]
+#[ignore = "planted bug; `.ci/run full` runs it"]
 fn elements_of_deleted_collections_that_remain_are_found() {
     find(PlantedBug::ElementsNotRemoved, 4);
 }
 
 #[test]
-#[ignore = "planted bug; `.ci/run` runs it"]
+#[ignore = "planted bug; `.ci/run full` runs it"]
 fn an_item_that_stays_after_a_blocked_client_popped_it_is_found() {
     find(PlantedBug::BlockedPopNotWritten, 4);
 }
 
 #[test]
-#[ignore = "planted bug; `.ci/run` runs it"]
+#[ignore = "planted bug; `.ci/run full` runs it"]
 fn an_evicted_key_that_returns_is_found() {
     find(PlantedBug::EvictionNotLogged, 0);
 }
 
 #[test]
-#[ignore = "planted bug; `.ci/run` runs it"]
+#[ignore = "planted bug; `.ci/run full` runs it"]
 fn a_status_that_is_ok_despite_a_long_backlog_is_found() {
     let (_, violation) = find(PlantedBug::BacklogNotReported, FIRST_REPLICATED_SEED + 3);
     assert!(violation.contains("the status was ok"), "{violation}");
 }
 
 #[test]
-#[ignore = "planted bug; `.ci/run` runs it"]
+#[ignore = "planted bug; `.ci/run full` runs it"]
 fn dropping_a_copy_while_another_is_missing_is_found() {
     let (_, violation) = find(PlantedBug::CopiesNotCounted, 34);
     assert!(violation.contains("copy"), "{violation}");
@@ -259,7 +264,7 @@ fn dropping_a_copy_while_another_is_missing_is_found() {
 /// Each individual key stays linearizable under this bug, so only the transaction checker can
 /// detect it.
 #[test]
-#[ignore = "planted bug; `.ci/run` runs it"]
+#[ignore = "planted bug; `.ci/run full` runs it"]
 fn a_transaction_that_misses_a_write_to_a_watched_key_is_found() {
     let (_, violation) = find(PlantedBug::LaterKeysNotWatched, 3);
     assert!(violation.contains("not strictly serializable"), "{violation}");
@@ -267,7 +272,7 @@ fn a_transaction_that_misses_a_write_to_a_watched_key_is_found() {
 
 /// A panic on the simulation's own thread is reported like any other failing seed.
 #[test]
-#[ignore = "planted bug; `.ci/run` runs it"]
+#[ignore = "planted bug; `.ci/run full` runs it"]
 fn a_panic_is_reported_with_its_location_and_a_reproduction_command() {
     let seed = find(PlantedBug::CheckpointPanics, 0).0.to_string();
     let arguments = ["--seed", &seed, "--bug", "CheckpointPanics", "--threads", "1"];

@@ -27,6 +27,7 @@ pub mod linearizability;
 
 mod connection;
 mod delay;
+mod depth;
 mod ports;
 mod process;
 mod reply;
@@ -37,6 +38,7 @@ mod watch;
 pub use cluster::{TestCluster, Timeouts};
 pub use connection::Connection;
 pub use delay::assert_low_latency;
+pub use depth::{fuzz_input_count, is_exhaustive, quick_or_full, sample, sample_in_round};
 pub use ports::{free_port, is_port_free};
 pub use process::{Log, Process, binary_path, send_signal};
 pub use reply::{Reply, encode_request, take_reply};

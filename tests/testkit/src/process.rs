@@ -29,7 +29,7 @@ pub fn binary_path(name: &str) -> PathBuf {
 /// or the user's own shell.
 pub(crate) fn isolated_command(program: &Path) -> Command {
     let mut command = Command::new(program);
-    for name in ["ADDR", "DIR", "FAULTS", "EXHAUSTIVE"] {
+    for name in ["ADDR", "DIR", "FAULTS"] {
         command.env_remove(format!("ARYAVARTH_{name}"));
     }
     command.stdin(Stdio::null());

@@ -1,8 +1,8 @@
 //! Tests the crash guarantees: no acknowledged write is lost, batches are atomic, and the store
 //! always reopens. Each workload is crashed at every call to the simulated disk.
 //!
-//! `cargo test` ignores the longest workloads, but `.ci/run full` includes them. Set
-//! `ARYAVARTH_EXHAUSTIVE=1` to try more crash variants of each.
+//! `cargo test` ignores the longest workloads, and samples the ways in which each crash can lose
+//! unsynced writes. `.ci/run full` runs all workloads with `TEST_DEPTH=exhaustive`.
 
 mod every_call;
 mod full_disk;

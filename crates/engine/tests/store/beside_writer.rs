@@ -9,6 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use aryavarth::{Durability, Error, KvStore, Maintenance, Options, StoreAccess, WriteBatch};
+use aryavarth_testkit::quick_or_full;
 
 /// Number of keys that the writer sets in turn.
 const KEYS: u64 = 50;
@@ -64,7 +65,7 @@ fn a_snapshot_is_a_state_that_the_store_had() {
         scope.spawn(|| write_until(&stopped, &read, &store));
         let _stop = Stop(&stopped);
         aryavarth_testkit::eventually("the writer has begun", || !store.is_empty());
-        for _ in 0..100 {
+        for _ in 0..quick_or_full(25, 100) {
             let snapshot = KvStore::open_with(directory.path(), Options::default().snapshot());
             let snapshot = snapshot.unwrap();
             let number = |key| {

@@ -13,6 +13,7 @@ use std::sync::{Barrier, Mutex, mpsc};
 use aryavarth::{
     Durability, Error, Expected, KvStore, Maintenance, Options, SetOptions, WriteBatch,
 };
+use aryavarth_testkit::quick_or_full;
 
 const WRITERS: usize = 8;
 const READERS: usize = 8;
@@ -215,12 +216,12 @@ fn writers_and_readers(durability: Durability, rounds: u64) {
 
 #[test]
 fn readers_never_see_the_past_while_writes_go_to_the_system() {
-    writers_and_readers(Durability::Os, 400);
+    writers_and_readers(Durability::Os, quick_or_full(40, 400));
 }
 
 #[test]
 fn readers_never_see_the_past_while_writes_are_synced() {
-    writers_and_readers(Durability::Always, 25);
+    writers_and_readers(Durability::Always, quick_or_full(4, 25));
 }
 
 /// Increments a stored counter with compare-and-swap, retrying on conflicts.
@@ -491,7 +492,7 @@ fn readers_see_only_the_final_write_of_a_batch_to_a_key() {
                     assert_eq!(store.get("key").unwrap().as_deref(), Some(&b"last"[..]));
                 }
             });
-            for _ in 0..200 {
+            for _ in 0..quick_or_full(30, 200) {
                 let mut batch = WriteBatch::new();
                 batch.remove("key").set("key", "first");
                 for number in 0..500 {

@@ -19,6 +19,7 @@ mod snapshots;
 
 use aryavarth::disk::sim::Reads;
 use aryavarth::{Compression, Durability, Maintenance};
+use aryavarth_testkit::quick_or_full;
 use proptest::prelude::*;
 use proptest::test_runner::{Config, RngAlgorithm, TestRunner};
 use std::cell::Cell;
@@ -68,7 +69,7 @@ fn runner(cases: u32) -> TestRunner {
     // Let the standard `PROPTEST_CASES` variable override the number of cases used in routine test
     // runs.
     if std::env::var_os("PROPTEST_CASES").is_none() {
-        config.cases = cases;
+        config.cases = quick_or_full(cases.min(15), cases);
     }
     TestRunner::new(config)
 }

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use aryavarth::disk::Disk;
 use aryavarth::disk::sim::{CrashPlan, Random, SimDisk};
 use aryavarth::{Durability, Error, KvStore, Options, Result, ScanStatus, Sequence, ShardId};
+use aryavarth_testkit::quick_or_full;
 
 /// The sections to scan, which contain one sixteenth of the keys.
 const WANTED: Range<u16> = 32..48;
@@ -163,7 +164,7 @@ fn a_corrupt_record_is_reported_whether_it_was_indexed_or_not() {
 fn writes_compaction_and_crashes_hide_no_unchanged_key() {
     let mut disk = SimDisk::new();
     let mut random = Random::new(1);
-    for round in 0..60 {
+    for round in 0..quick_or_full(12, 60) {
         let store = open(&disk, 16 << 10);
         let mut unchanged = expected(&store);
         let mut steps = 0..40;

@@ -11,6 +11,7 @@ use aryavarth::{
     Durability, EntryId, EntryIndex, KvStore, Maintenance, NewEntry, Options, Payload, ShardId,
     Term, WriteBatch,
 };
+use aryavarth_testkit::quick_or_full;
 
 const READERS: usize = 3;
 const KEYS: usize = 24;
@@ -113,9 +114,11 @@ fn open(directory: &tempfile::TempDir, durability: Durability) -> KvStore {
 #[test]
 fn reads_in_a_row_see_whole_batches() {
     let interval = Durability::Interval(std::time::Duration::from_millis(1));
-    for (durability, states) in
-        [(Durability::Os, 4_000), (interval, 4_000), (Durability::Always, 200)]
-    {
+    for (durability, states) in [
+        (Durability::Os, quick_or_full(640, 4_000)),
+        (interval, quick_or_full(640, 4_000)),
+        (Durability::Always, quick_or_full(40, 200)),
+    ] {
         let directory = tempfile::tempdir().unwrap();
         let store = open(&directory, durability);
         check(&store, states, |_, batch| _ = store.write(batch).unwrap());
@@ -126,7 +129,7 @@ fn reads_in_a_row_see_whole_batches() {
 fn reads_in_a_row_see_whole_batches_that_share_a_sync() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(&directory, Durability::Always);
-    check(&store, 2_000, |state, batch| {
+    check(&store, quick_or_full(320, 2_000), |state, batch| {
         store.submit(batch, |written| _ = written.unwrap());
         if state % 32 == 0 {
             store.write(WriteBatch::new().set("other", "x").remove("other")).unwrap();
@@ -139,7 +142,7 @@ fn reads_in_a_row_see_whole_batches_applied_in_a_second_step() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(&directory, Durability::Os);
     let mut waiting = Vec::new();
-    check(&store, 4_000, |state, batch| {
+    check(&store, quick_or_full(640, 4_000), |state, batch| {
         waiting.push((batch.clone(), store.append(batch).unwrap()));
         if state % 4 == 0 {
             for (batch, appended) in waiting.drain(..) {
@@ -154,7 +157,7 @@ fn reads_in_a_row_see_whole_entries_of_a_replicated_log() {
     let directory = tempfile::tempdir().unwrap();
     let store = open(&directory, Durability::Os);
     let log = store.create_replica(ShardId(1)).unwrap();
-    check(&store, 4_000, |state, batch| {
+    check(&store, quick_or_full(640, 4_000), |state, batch| {
         let id = EntryId { term: Term(1), index: EntryIndex(state - 1) };
         log.append(&[NewEntry { id, payload: Payload::Effects(batch) }]).unwrap();
         // Apply several entries in a single call.

@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use aryavarth_testkit::sample_in_round;
 use aryavarth_types::rdb::{
     EntryId, HashField, Object, RdbEntry, RdbError, RdbItem, RdbReader, RdbValue,
     UnsupportedRdbData, is_rdb_file,
@@ -322,7 +323,7 @@ fn every_truncation_is_detected() {
 #[test]
 fn every_flipped_bit_is_found() {
     for place in 0..ALL_TYPES.len() {
-        for bit in 0..8 {
+        for bit in sample_in_round(0..8, 8, place as u64) {
             let mut corrupt = ALL_TYPES.to_vec();
             corrupt[place] ^= 1 << bit;
             assert!(read(&corrupt, LONGEST).is_err(), "bit {bit} of byte {place}");

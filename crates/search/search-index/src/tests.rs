@@ -9,6 +9,7 @@ use aryavarth_postings::{SegmentDestination, SegmentDirectory};
 use aryavarth_query::document::{ContentReader, Document};
 use aryavarth_query::*;
 use aryavarth_resp::{OwnedRequest, Protocol, Reply, ReplyDecoder};
+use aryavarth_testkit::quick_or_full;
 use fastrand::Rng;
 
 use crate::model::ReferenceModel;
@@ -246,7 +247,9 @@ fn restarted(
 
 #[test]
 fn the_index_answers_as_the_model_does() {
-    for (seed, source) in (0..6).zip([DocumentType::Hash, DocumentType::Json].into_iter().cycle()) {
+    for (seed, source) in
+        (0..quick_or_full(2, 6)).zip([DocumentType::Hash, DocumentType::Json].into_iter().cycle())
+    {
         let random = &mut Rng::with_seed(seed);
         let mut keys = Keys::default();
         let mut stored = BTreeMap::new();
@@ -294,10 +297,11 @@ fn the_index_answers_as_the_model_does() {
                 }
                 _ => {}
             }
-            hits += if order % 4 == 0 { check(random, &indexes, &keys) } else { 0 };
+            hits +=
+                if order % quick_or_full(24, 4) == 0 { check(random, &indexes, &keys) } else { 0 };
         }
         assert!(
-            hits > 500 && merges > 10,
+            hits > quick_or_full(80, 500) && merges > 10,
             "too little to show anything: {hits} hits, {merges} merges"
         );
         let [mut index, _] = indexes;
@@ -327,7 +331,7 @@ fn mutilated_queries_and_expressions_cause_no_panic() {
             .unwrap();
     }
     index.finish_loading();
-    for round in 0..20_000 {
+    for round in 0..quick_or_full(2000, 20_000) {
         let expression = "format('%s', substr(@t, -1, 2e0)) != null && !(@n ^ -2 % 3 <= year(1e9))";
         let mut text =
             if round % 4 == 0 { expression.into() } else { query(random, 2).into_bytes() };

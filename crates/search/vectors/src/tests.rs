@@ -3,6 +3,7 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
+use aryavarth_testkit::{quick_or_full, sample};
 use fastrand::Rng;
 use roaring::RoaringBitmap;
 
@@ -204,7 +205,7 @@ fn bounds_exclude_most_documents() {
 
 #[test]
 fn random_operations_keep_small_indexes_exact() {
-    for seed in 0..12 {
+    for seed in 0..quick_or_full(4, 12) {
         let mut rng = Rng::with_seed(seed);
         let graph = if seed % 4 == 0 { None } else { GRAPH };
         let mut model = Model::new(5, METRICS[seed as usize % 3], graph);
@@ -235,7 +236,7 @@ fn random_operations_keep_small_indexes_exact() {
 
 #[test]
 fn recall_survives_filters_and_churn() {
-    for metric in METRICS {
+    for metric in sample(METRICS, 3) {
         let mut rng = Rng::with_seed(3);
         let mut vector = || {
             let norm = 0.2 + rng.f32();

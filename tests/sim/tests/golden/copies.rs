@@ -5,6 +5,7 @@
 use aryavarth::disk::sim::Random;
 use aryavarth::planted::{PlantedBug, inject_bug};
 use aryavarth_sim::simulation::{LinkFault, MachineId};
+use aryavarth_testkit::sample;
 
 use super::recovery::{
     assert_reply, check_keys, recover, run_script_lines, start_with_keys, wait_for_topology,
@@ -134,7 +135,7 @@ fn a_removed_directory_is_kept_while_a_shard_lacks_a_copy() {
 
 #[test]
 fn a_recovery_uses_the_directory_of_a_removed_node() {
-    for through in [5, 3] {
+    for through in sample([5, 3], 2) {
         let mut session = three_nodes();
         run_script_lines(&mut session, "!start 4 5; !sleep 4000ms; !crash 3");
         assert_reply(&mut session, "~!admin remove 3 lost", "OK");

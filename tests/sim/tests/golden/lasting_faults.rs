@@ -16,7 +16,7 @@ use aryavarth_sim::simulation::{
     ClusterPlan, LinkFault, LinkFaults, MachineId, NoReplyReason, ScriptedCluster,
 };
 use aryavarth_testkit::golden::show;
-use aryavarth_testkit::{encode_request, take_reply};
+use aryavarth_testkit::{encode_request, quick_or_full, sample, sample_in_round, take_reply};
 use aryavarth_topology::status::ClusterCondition;
 use aryavarth_topology::{META_GROUP, Mode, ReplicationFactor, ShardCount, Sharding};
 
@@ -111,7 +111,7 @@ impl Scene {
     /// report being ready.
     #[track_caller]
     fn assert_writes(&self, through: &[MachineId]) {
-        for machine in through.iter().cycle().take(12) {
+        for machine in through.iter().cycle().take(quick_or_full(4, 12)) {
             assert_eq!(self.reply(&self.write(*machine)), "OK\n", "through {machine}");
             assert_eq!(self.readiness_problem(*machine), None, "of {machine}");
             self.cluster.wait(SECOND);
@@ -147,8 +147,8 @@ impl Scene {
 fn each_node_and_direction(mode: Mode, fault: LinkFault, bound_in_seconds: u32) {
     let scene = Scene::new(mode, 3, SECOND);
     scene.transfer(scene.others(scene.leader(META_GROUP))[0]);
-    for (sent, received) in [(true, true), (true, false), (false, true)] {
-        for &victim in &scene.machines {
+    for (round, (sent, received)) in (0..).zip([(true, true), (true, false), (false, true)]) {
+        for &victim in sample_in_round(&scene.machines, 3, round) {
             let leads = victim == scene.leader(SHARD);
             eprintln!(
                 "{victim}: sent {sent}, received {received}\n{}",
@@ -212,7 +212,9 @@ fn a_leader_whose_round_trips_outlast_its_lease_is_replaced() {
 #[test]
 fn one_cut_link_is_a_risk_and_no_outage() {
     // The seven-node cluster includes two nodes that are not voters in the meta group.
-    for (mode, machines) in [(Mode::Replicated, 3), (Mode::Sharded, 3), (Mode::Sharded, 7)] {
+    for (mode, machines) in
+        sample_in_round([(Mode::Replicated, 3), (Mode::Sharded, 3), (Mode::Sharded, 7)], 3, 1)
+    {
         let scene = Scene::new(mode, machines, SECOND);
         let has_replica = |machine: &MachineId| {
             scene.cluster.inspect(*machine, |server| server.raft_group(SHARD).is_some()).unwrap()
@@ -236,8 +238,8 @@ fn one_cut_link_is_a_risk_and_no_outage() {
 
 #[test]
 fn nodes_restart_and_hand_over_with_round_trips_of_half_the_cluster_timeout() {
-    for mode in [Mode::Sharded, Mode::Replicated] {
-        for cluster_timeout in [SECOND, 3 * SECOND] {
+    for mode in sample_in_round([Mode::Sharded, Mode::Replicated], 2, 1) {
+        for cluster_timeout in sample([SECOND, 3 * SECOND], 2) {
             eprintln!("{mode:?}, {cluster_timeout:?}");
             let mut scene = Scene::new(mode, 3, cluster_timeout);
             let machines = scene.machines.clone();
@@ -259,7 +261,7 @@ fn nodes_restart_and_hand_over_with_round_trips_of_half_the_cluster_timeout() {
 #[test]
 fn the_cluster_timeout_changes_in_a_rolling_restart() {
     let mut scene = Scene::new(Mode::Replicated, 3, SECOND);
-    for cluster_timeout in [3 * SECOND, SECOND] {
+    for cluster_timeout in sample([3 * SECOND, SECOND], 2) {
         scene.cluster.configure(Mode::Replicated, Timing::from_cluster_timeout(cluster_timeout));
         for machine in scene.machines.clone() {
             scene.cluster.crash(machine, CrashPlan::KillProcess);

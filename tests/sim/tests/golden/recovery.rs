@@ -3,6 +3,7 @@
 
 use aryavarth::disk::sim::Random;
 use aryavarth_sim::simulation::MachineId;
+use aryavarth_testkit::{quick_or_full, sample};
 use aryavarth_topology::Slot;
 
 use super::script::Session;
@@ -87,7 +88,7 @@ fn crash_at_disk_calls(step: usize) {
 
 #[test]
 fn a_recovery_can_be_repeated_after_a_crash() {
-    crash_at_disk_calls(17);
+    crash_at_disk_calls(quick_or_full(35, 17));
 }
 
 #[test]
@@ -143,7 +144,7 @@ fn lose_nodes_of_a_growing_cluster(seed: u64) {
 
 #[test]
 fn a_growing_cluster_is_recovered() {
-    (0..2).for_each(lose_nodes_of_a_growing_cluster);
+    sample(0..2, 2).for_each(lose_nodes_of_a_growing_cluster);
 }
 
 #[test]

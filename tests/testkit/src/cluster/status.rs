@@ -7,6 +7,8 @@ use crate::connection::Connection;
 use crate::reply::Reply;
 use crate::wait::{TIMEOUT, poll, wait_for_value};
 
+/// Minimum pause between status requests, each of which costs an unoptimised node milliseconds.
+const MIN_PAUSE: Duration = Duration::from_millis(25);
 /// Maximum extra pause before polling again after a slow status request.
 const MAX_PAUSE: Duration = Duration::from_millis(500);
 /// Limits a wait to this multiple of [`TIMEOUT`], even if the topology keeps changing.
@@ -48,7 +50,7 @@ impl TestCluster {
                 first_epoch = first_epoch.or(last_epoch);
                 // Back off if the node is slow, so that polling does not delay the work that the
                 // test is waiting for.
-                std::thread::sleep(asked.elapsed().min(MAX_PAUSE));
+                std::thread::sleep(asked.elapsed().clamp(MIN_PAUSE, MAX_PAUSE));
                 None
             });
             if found.is_some() {

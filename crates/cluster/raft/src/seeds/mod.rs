@@ -17,6 +17,7 @@ mod world;
 use std::cell::Cell;
 use std::panic::catch_unwind;
 
+use aryavarth_testkit::quick_or_full;
 use world::RaftSimulation;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -82,7 +83,7 @@ const BUGS: [(PlantedBug, u64); 27] = [
     (PlantedBug::StuckLeaderStays, 29),
 ];
 
-/// The number of seeds that `.ci/run` tries. Every planted bug must be detected within this many.
+/// The number of seeds that `.ci/run full` tries. Every planted bug must be found within this many.
 const CI_SEED_COUNT: u64 = 10_000;
 
 thread_local! {
@@ -95,7 +96,8 @@ fn run(seed: u64) -> Result<[usize; 4], String> {
 
 #[test]
 fn no_seed_breaks_a_guarantee() {
-    let seeds = std::env::var("SEEDS").map_or(300, |count| count.parse().expect("a number"));
+    let seeds = std::env::var("SEEDS")
+        .map_or(quick_or_full(40, 300), |count| count.parse().expect("a number"));
     let mut sums = [0; 4];
     let mut failed = Vec::new();
     for seed in 0..seeds {

@@ -1,6 +1,7 @@
 //! Tests that topologies round-trip through their encoding, and that no input makes the decoder
 //! panic.
 
+use aryavarth_testkit::quick_or_full;
 use proptest::prelude::*;
 
 use super::*;
@@ -99,6 +100,8 @@ fn a_large_topology() {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(quick_or_full(32, 256)))]
+
     #[test]
     fn topologies_round_trip(topology in any_topology()) {
         prop_assert_eq!(Topology::decode(&topology.encode()), Ok(topology));

@@ -1,6 +1,7 @@
 //! Example-based tests for every row of the table in `running_move.rs`, and for the reconciler's
 //! other steps.
 
+use aryavarth_testkit::quick_or_full;
 use proptest::prelude::{any, proptest};
 
 use super::*;
@@ -450,6 +451,8 @@ fn a_move_waits_for_a_broken_copy_unless_that_is_drained() {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(quick_or_full(32, 256)))]
+
     #[test]
     fn no_request_and_no_report_reaches_an_assertion(
         rounds in proptest::collection::vec((arbitrary_change(), any::<[u8; 8]>()), 0..40),

@@ -1,5 +1,6 @@
 //! Tests the effect of each topology change, including repeated and rejected changes.
 
+use aryavarth_testkit::quick_or_full;
 use proptest::prelude::*;
 
 use super::*;
@@ -294,6 +295,8 @@ fn broken_invariants_are_named() {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(quick_or_full(32, 256)))]
+
     /// For any sequence of changes, the topology stays valid, rejected and repeated changes have no
     /// effect, and the epoch counts the effective ones.
     #[test]

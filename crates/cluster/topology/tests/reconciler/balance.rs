@@ -1,5 +1,6 @@
 //! Tests that data and load end up evenly distributed across nodes.
 
+use aryavarth_testkit::{quick_or_full, sample};
 use aryavarth_topology::{
     BalanceMetric, Measurement, NodeId, NodeState, ReconcileStep, ShardId, TopologyChange, Usage,
     UsageHistory, Zone,
@@ -46,7 +47,7 @@ fn grown(zones: &[u8]) -> ClusterModel {
 #[test]
 fn three_to_twelve_hosts_have_even_shares_as_they_come_and_go() {
     // Older clusters have 64 ranges.
-    for (ranges, factor) in [(1024, 3), (1024, 1), (64, 3)] {
+    for (ranges, factor) in sample([(1024, 3), (1024, 1), (64, 3)], 3) {
         let mut world = ClusterModel::with_auto_split(ranges, factor);
         world.join(NO_ZONE);
         world.converge();
@@ -195,7 +196,7 @@ fn each_move_improves_the_balance_while_the_larger_shards_cannot_move() {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(16))]
+    #![proptest_config(ProptestConfig::with_cases(quick_or_full(2, 16)))]
 
     #[test]
     fn shares_are_even_however_fast_hosts_join(

@@ -6,6 +6,7 @@
 mod balance;
 mod world;
 
+use aryavarth_testkit::quick_or_full;
 use aryavarth_topology::{
     NodeId, NodeState, ReconcileStep, ReplicationFactor, ShardId, TopologyChange,
 };
@@ -86,7 +87,7 @@ fn run_to_convergence(mut world: ClusterModel, events: &[Event]) -> ClusterModel
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 400, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: quick_or_full(24, 400), ..ProptestConfig::default() })]
 
     /// Despite arbitrary interruptions and concurrent events, every reconciler step obeys the
     /// model's safety rules, and the cluster converges once the events stop.

@@ -3,6 +3,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use aryavarth_testkit::{quick_or_full, sample};
+
 use super::*;
 use crate::ids::Location;
 use crate::index::TableNumber;
@@ -267,7 +269,7 @@ fn originals_do_not_return_when_their_copies_are_removed_or_expire() {
 
 #[test]
 fn writes_and_maintenance_between_the_steps_lose_nothing() {
-    for seed in 0..4_u64 {
+    for seed in 0..quick_or_full(1, 4) {
         let mut bench = Bench::filled(options(4 << 10), 12, 24);
         let mut random = fastrand::Rng::with_seed(seed);
         let mut below = |end: usize| random.usize(..end);
@@ -331,7 +333,7 @@ fn a_failure_of_any_call_loses_nothing() {
     let first = whole.disk.calls();
     while whole.step(CompactionGoal::Idle) {}
     assert!(whole.gathered() > whole.store.stats().live_bytes, "there was a merge");
-    for call in first + 1..=whole.disk.calls() {
+    for call in sample(first + 1..=whole.disk.calls(), 10) {
         for fault in [Fault::DeviceError, Fault::StorageFull] {
             let mut bench = copy();
             bench.disk.fail_at(call, fault);

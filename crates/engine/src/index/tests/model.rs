@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 
+use aryavarth_testkit::quick_or_full;
 use proptest::prelude::*;
 
 use super::*;
@@ -119,6 +120,8 @@ fn agree(spread: Spread, keys: u16, steps: &[Step]) {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(quick_or_full(32, 256)))]
+
     #[test]
     fn agrees_when_many_keys_share_a_tag(steps in steps(60)) {
         agree(Spread::FewTags, 60, &steps);

@@ -1,5 +1,7 @@
 //! Tests of the tree's memory usage per key.
 
+use aryavarth_testkit::sample;
+
 use super::*;
 
 #[test]
@@ -7,7 +9,7 @@ fn a_key_costs_eleven_bytes() {
     for (kind, key) in [KINDS[0], KINDS[3]] {
         let tree = Tree::new();
         let mut log = Log::default();
-        for keys in [500_000, 600_000, 700_000, 800_000] {
+        for keys in sample([500_000, 600_000, 700_000, 800_000], 4) {
             (log.keys.len() as u64..keys).for_each(|n| _ = insert(&tree, &mut log, &key(n)));
             let bytes_a_key = live_bytes(&tree) as f64 / keys as f64;
             assert!((8.0..11.5).contains(&bytes_a_key), "{kind}: {bytes_a_key} bytes a key");

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use aryavarth_testkit::sample;
 use fastrand::Rng;
 
 use super::*;
@@ -122,7 +123,7 @@ fn the_tree_matches_a_btree_map() {
     for (kind, key) in KINDS {
         println!("{kind}");
         let numbers = if kind == "zeros" { 300 } else { 4_000 };
-        for seed in 1..4 {
+        for seed in sample(1..4, 3) {
             run(key, seed, numbers, 400);
         }
     }

@@ -12,6 +12,7 @@ use std::mem::ManuallyDrop;
 use std::ops::Range;
 use std::time::Duration;
 
+use aryavarth_testkit::{is_exhaustive, quick_or_full};
 use proptest::prelude::*;
 use proptest::test_runner::{Config, TestError, TestRunner};
 
@@ -411,9 +412,7 @@ fn run(steps: &[Step]) {
 fn random_steps_leave_what_a_map_has() {
     let mut config = Config { failure_persistence: None, ..Config::default() };
     if std::env::var_os("PROPTEST_CASES").is_none() {
-        let is_exhaustive =
-            std::env::var_os("ARYAVARTH_EXHAUSTIVE").is_some_and(|value| value == "1");
-        config.cases = if is_exhaustive { 1000 } else { 150 };
+        config.cases = if is_exhaustive() { 1000 } else { quick_or_full(12, 150) };
     }
     let steps = proptest::collection::vec(step(), 1..250);
     let outcome = TestRunner::new(config).run(&steps, |steps| {

@@ -58,11 +58,6 @@ thread_local! {
     pub static IS_COLD: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Returns whether the slow, exhaustive version of the tests was requested.
-pub fn is_exhaustive() -> bool {
-    std::env::var_os("ARYAVARTH_EXHAUSTIVE").is_some_and(|value| value == "1")
-}
-
 /// A guard that prints a description of the current test case if the test panics while it is alive.
 pub struct PanicContext<F: Fn() -> String>(pub F);
 

@@ -4,10 +4,11 @@ use std::path::Path;
 
 use aryavarth::disk::sim::{CallKind, CrashPlan, SimDisk};
 use aryavarth::{Durability, Error};
+use aryavarth_testkit::{is_exhaustive, sample};
 
 use super::subject::{CorruptionFixture, FileRange, StopMode, TornTailTolerance};
 use crate::common::run::reopen;
-use crate::common::{KvStore, PanicContext, STORE, is_exhaustive, store_folder};
+use crate::common::{KvStore, PanicContext, STORE, store_folder};
 
 fn place(path: &Path, start: u64, end: u64) -> FileRange {
     FileRange { path: path.to_owned(), bytes: start..end }
@@ -39,7 +40,7 @@ fn a_flipped_bit_in_a_closed_store() {
     let subject = CorruptionFixture::new(StopMode::Closed);
     assert!(subject.segments().len() > 3, "{:?}", subject.segments());
     for (path, length) in subject.files() {
-        for offset in 0..length {
+        for offset in sample(0..length, 8) {
             for bit in bits(&path, offset, length) {
                 let _context =
                     PanicContext(|| format!("{} byte {offset} bit {bit}", path.display()));
@@ -62,10 +63,14 @@ fn a_flipped_bit_in_a_closed_store() {
 fn corruption_of_a_killed_store() {
     let subject = CorruptionFixture::new(StopMode::Killed);
     let (last, start) = subject.last_commit_location();
+    let last_length = subject.places[&b"key-10"[..]].bytes.end - start;
     let mut unproven = 0_u64;
     let mut taken_back = 0_u64;
     for (path, length) in subject.segments() {
-        for offset in 0..length {
+        // Every byte of the last commit is tried, because the test counts those that roll it back.
+        let last_commit = if path == last { start..start + last_length } else { 0..0 };
+        let others = sample(0..length, 16).filter(|offset| !last_commit.contains(offset));
+        for offset in others.chain(last_commit.clone()) {
             let _context = PanicContext(|| format!("{} byte {offset}", path.display()));
             let tail = if path == last && offset >= start {
                 TornTailTolerance::LastCommit
@@ -85,7 +90,6 @@ fn corruption_of_a_killed_store() {
         }
     }
     // A bit flip rolls back the last commit if and only if it hits that commit's own bytes.
-    let last_length = subject.places[&b"key-10"[..]].bytes.end - start;
     assert_eq!(taken_back, last_length);
     assert!(unproven >= last_length);
 }

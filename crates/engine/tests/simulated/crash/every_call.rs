@@ -16,11 +16,12 @@ use std::ops::RangeInclusive;
 use aryavarth::disk::Disk;
 use aryavarth::disk::sim::{CallKind, CrashPlan, DiskCall, SimDisk};
 use aryavarth::{Durability, UnixMillis};
+use aryavarth_testkit::{is_exhaustive, sample_in_round};
 
 use crate::common::model::{Bytes, Contents, WorkloadHistory};
 use crate::common::observe::CheckDepth;
 use crate::common::run::{WorkloadProgress, run_workload};
-use crate::common::{PanicContext, is_exhaustive, observe};
+use crate::common::{PanicContext, observe};
 
 /// The contents of the store and its backups, as recovered from a crash image.
 #[derive(Clone, Debug)]
@@ -112,7 +113,7 @@ impl<'a> ExhaustiveCrashTest<'a> {
     /// Checks killing the process during the write `call`, when only its first bytes have reached
     /// the operating system.
     fn kill_within(&mut self, call: &DiskCall) {
-        for torn in &WRITE_TEARS {
+        for torn in sample_in_round(&WRITE_TEARS, 9, call.number) {
             let disk = (self.make_disk)();
             disk.crash_during_write(call.number, *torn);
             let (progress, store) = run_workload(self.history, &disk, self.durability);
@@ -228,7 +229,7 @@ impl<'a> ExhaustiveCrashTest<'a> {
 }
 
 /// Returns every crash plan for `disk`, but only an even sample of the many ways to tear a long
-/// write.
+/// write. At the quick test depth, the plans that lose only some unsynced changes are sampled too.
 pub fn sampled_crash_plans(disk: &SimDisk) -> Vec<CrashPlan> {
     let mut plans = disk.crash_plans();
     let is_tear = |plan: &CrashPlan| matches!(plan, CrashPlan::TearLast(_));
@@ -239,6 +240,9 @@ pub fn sampled_crash_plans(disk: &SimDisk) -> Vec<CrashPlan> {
         tear += usize::from(is_tear(plan));
         !is_tear(plan) || tear % every == 0
     });
+    let partial_losses = plans.split_off(2);
+    assert_eq!(plans, [CrashPlan::KillProcess, CrashPlan::LoseUnsynced]);
+    plans.extend(sample_in_round(partial_losses, 23, disk.calls()));
     plans
 }
 

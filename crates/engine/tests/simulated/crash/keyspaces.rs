@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use aryavarth::disk::sim::{CrashPlan, SimDisk};
 use aryavarth::{Durability, Keyspace, KeyspaceTypes, KvStore, Result, WriteBatch};
+use aryavarth_testkit::sample;
 
 use super::every_call::{changes_disk, sampled_crash_plans};
 use super::new_disk;
@@ -338,7 +339,7 @@ fn crash_at_every_call(steps: &[Step]) {
     let disk = new_disk();
     assert_eq!(run(&disk, steps), steps.len());
     let mut found = HashMap::new();
-    for call in disk.trace().iter().filter(|call| changes_disk(call)) {
+    for call in sample(disk.trace().iter().filter(|call| changes_disk(call)), 4) {
         let disk = new_disk();
         disk.crash_at(call.number);
         let done = run(&disk, steps);

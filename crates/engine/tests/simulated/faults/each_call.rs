@@ -5,6 +5,7 @@ use std::io::ErrorKind;
 use aryavarth::disk::Disk;
 use aryavarth::disk::sim::{CallKind, CrashPlan, DiskCall, Fault, SimDisk, SyncFailureMode};
 use aryavarth::{Durability, Error};
+use aryavarth_testkit::{quick_or_full, sample};
 
 use crate::common::model::{Bytes, Contents, WorkloadHistory, WorkloadStep};
 use crate::common::observe::{self, CheckDepth};
@@ -250,7 +251,7 @@ fn try_all(history: &WorkloadHistory) {
     let mut whole = faulty(history, &never, Fault::DeviceError);
     drop(whole.steps());
     let mut tried = 0;
-    for call in whole.disk.trace() {
+    for call in sample(whole.disk.trace(), 6) {
         for fault in faults(call.kind) {
             let _context = PanicContext(|| format!("{call:?} fails with {fault:?}"));
             faulty(history, &call, fault).run();
@@ -258,7 +259,7 @@ fn try_all(history: &WorkloadHistory) {
         }
     }
     eprintln!("{tried} faults");
-    assert!(tried > 300);
+    assert!(tried > quick_or_full(50, 300));
 }
 
 #[test]

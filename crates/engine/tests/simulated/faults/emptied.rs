@@ -10,7 +10,7 @@ use aryavarth::{
     DiskFullness, Durability, Error, KvStore, Maintenance, Options, SpaceClaim, WriteBatch,
     verify_directory,
 };
-use aryavarth_testkit::eventually;
+use aryavarth_testkit::{eventually, sample_in_round};
 
 use crate::common::{PanicContext, STORE, store_folder, tiny_options};
 
@@ -91,9 +91,11 @@ impl Fixture {
 
 #[test]
 fn a_full_store_is_emptied_key_by_key_and_filled_again() {
+    let mut round = 0;
     for durability in [Durability::Always, Durability::Os] {
         for segment_size in [4 << 10, 64 << 10, 4 << 20] {
-            for length in [0, 30, 900, 20_000] {
+            round += 1;
+            for length in sample_in_round([0, 30, 900, 20_000], 4, round) {
                 let _context =
                     PanicContext(|| format!("{durability:?}, {segment_size}, values of {length}"));
                 let options = tiny_options().segment_size(segment_size).durability(durability);

@@ -4,6 +4,7 @@
 use aryavarth::disk::Disk;
 use aryavarth::disk::sim::{CrashPlan, SimDisk};
 use aryavarth::{Durability, Error, Maintenance, Options, Result};
+use aryavarth_testkit::sample;
 
 use crate::common::model::{Bytes, Contents};
 use crate::common::observe::{self, CheckDepth};
@@ -101,7 +102,7 @@ fn fill(capacity: u64, durability: Durability) {
 #[test]
 fn the_disk_fills_up_at_every_step_of_growth() {
     for durability in [Durability::Always, Durability::Os] {
-        for capacity in (0..90_000).step_by(557) {
+        for capacity in sample((0..90_000).step_by(557), 5) {
             let _context = PanicContext(|| format!("{capacity} bytes, {durability:?}"));
             fill(capacity, durability);
         }

@@ -12,9 +12,10 @@ use aryavarth::{
     Durability, EntryIndex, Error, KvStore, LoggedPayload, NewEntry, Payload, ReplicatedLog,
     ShardId, WriteBatch,
 };
+use aryavarth_testkit::{is_exhaustive, quick_or_full, sample_in_round};
 
 use super::model::{LogWorkloadStep, Map, ShardLogModels, workload};
-use crate::common::{PanicContext, STORE, is_exhaustive, observe, options};
+use crate::common::{PanicContext, STORE, observe, options};
 
 const SHARDS: [u16; 2] = [1, 2];
 
@@ -263,7 +264,7 @@ fn every_crash_leaves_a_prefix_of_what_was_done() {
         let tears = |plan: &CrashPlan| matches!(plan, CrashPlan::TearLast(_));
         let every = if is_exhaustive() { 1 } else { 24 };
         let chosen = plans.iter().enumerate().filter(|(n, plan)| !tears(plan) || n % every == 0);
-        for (_, plan) in chosen {
+        for (_, plan) in sample_in_round(chosen, 11, call.number) {
             let image = disk.crashed_image(*plan);
             images += 1;
             let fingerprint = (observe::fingerprint(&image), progress.synced, progress.begun);
@@ -274,7 +275,7 @@ fn every_crash_leaves_a_prefix_of_what_was_done() {
             }
         }
     }
-    assert!(images > 1000, "there was something to lose: {images}");
+    assert!(images > quick_or_full(90, 1000), "there was something to lose: {images}");
     eprintln!("{} calls, {images} images, {} distinct", trace.len(), seen.len());
     assert!(disk.wall_clock().0 > 0);
 }

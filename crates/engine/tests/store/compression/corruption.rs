@@ -4,6 +4,7 @@ use aryavarth::disk::sim::{CallKind, CrashPlan, SimDisk};
 use aryavarth::{
     Compression, CorruptContent, Error, KvStore, RepairOutcome, ScanStatus, verify_directory,
 };
+use aryavarth_testkit::sample_in_round;
 
 use super::{KEYS, check, compressed, has_compression_flag, key, open, options, segments, value};
 
@@ -49,7 +50,7 @@ fn a_crash_at_any_call_of_the_first_compression_loses_nothing() {
     let calls = whole.trace().into_iter();
     for call in calls.filter(|call| call.number > first && call.kind != CallKind::Read) {
         let (disk, _) = run(Some(call.number));
-        for plan in disk.crash_plans() {
+        for plan in sample_in_round(disk.crash_plans(), 11, call.number) {
             let store = open(&disk.crashed_image(plan), Compression::Never);
             for number in 0..16 {
                 let found = store.get(key(number)).unwrap();

@@ -2,6 +2,7 @@
 //! changes.
 
 use aryavarth_keyspace::handles::probe::TestProbe;
+use aryavarth_testkit::sample_in_round;
 
 use super::client::{Client, with_client_and_log};
 use super::stepped_log::{CommitTiming, ManualCommitLog};
@@ -82,12 +83,13 @@ fn fill(client: &mut Client<'_>) {
 
 #[test]
 fn a_copy_includes_source_changes_committed_during_the_copy() {
-    for commit in [CommitTiming::AtOnce, CommitTiming::Later] {
+    for (round, commit) in (0..).zip([CommitTiming::AtOnce, CommitTiming::Later]) {
         with_client_and_log(
             |store| ManualCommitLog::new(store, commit),
             |client, log| {
-                for case in CASES {
-                    case.copies.iter().for_each(|copy| check(client, log, case, copy));
+                for (number, case) in (0..).zip(sample_in_round(CASES, 2, round)) {
+                    sample_in_round(case.copies, case.copies.len() as u64, number)
+                        .for_each(|copy| check(client, log, case, copy));
                 }
             },
         );

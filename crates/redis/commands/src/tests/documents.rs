@@ -6,6 +6,7 @@ mod generator;
 use aryavarth::WriteEffect;
 use aryavarth_keyspace::handles::context::CommandMode;
 use aryavarth_keyspace::handles::probe::TestProbe;
+use aryavarth_testkit::{quick_or_full, sample_in_round};
 use aryavarth_types::elements::find_inconsistency;
 use aryavarth_types::json::Json;
 use aryavarth_types::types::{ModuleType, ValueType};
@@ -120,7 +121,7 @@ fn create(client: &mut Client<'_>, text: &str) {
 #[test]
 fn trees_and_their_replicas_match_single_record_documents() {
     let mut trees = 0;
-    for seed in 0..120 {
+    for seed in 0..quick_or_full(4, 120) {
         with_feed(|client| {
             let mut generator = RandomJsonGenerator(fastrand::Rng::with_seed(seed));
             create(client, &generator.random_value([850, 2000, 4100, 12_000][seed as usize % 4]));
@@ -132,7 +133,7 @@ fn trees_and_their_replicas_match_single_record_documents() {
             }
         });
     }
-    assert!(trees > 1000, "{trees}");
+    assert!(trees > quick_or_full(33, 1000), "{trees}");
 }
 
 #[test]
@@ -162,8 +163,9 @@ fn containers_grow_and_shrink_by_several_levels() {
         create(client, &start);
         let mut random = fastrand::Rng::with_seed(1);
         let mut items = Vec::new();
-        for step in 0..6000 {
-            if step < 3000 {
+        let most = quick_or_full(750, 3000);
+        for step in 0..2 * most {
+            if step < most {
                 let at = random.usize(..=items.len());
                 let item = format!("\"{step:050}\"");
                 call(client, "tree", &["JSON.ARRINSERT", ".a", &at.to_string(), &item]);
@@ -216,7 +218,7 @@ fn list(count: usize, each: fn(usize) -> String) -> String {
 
 #[test]
 fn a_command_on_a_wide_object_costs_little() {
-    for count in [120, 2000, 70_000] {
+    for count in sample_in_round([120, 2000, 70_000], 3, 1) {
         let document = format!("{{{}}}", list(count, |it| format!("\"m{it}\":{it}")));
         let lines = [
             "JSON.NUMINCRBY .m# 1",
@@ -236,7 +238,7 @@ fn a_command_on_a_wide_object_costs_little() {
 
 #[test]
 fn a_command_on_a_long_array_costs_little() {
-    for count in [300, 5000, 160_000] {
+    for count in sample_in_round([300, 5000, 160_000], 3, 1) {
         let document = format!("{{\"a\":[{}]}}", list(count, |it| it.to_string()));
         let lines = [
             "JSON.SET .a[#] 1",

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
+use aryavarth_testkit::sample;
 use fastrand::Rng;
 
 use super::client::{Client, with_client_and_log};
@@ -138,8 +139,8 @@ fn run(seed: u64, commit: CommitTiming) {
 
 #[test]
 fn ranks_are_those_of_a_map_while_batches_are_applied() {
-    (0..8).for_each(|seed| run(seed, CommitTiming::Later));
-    (8..10).for_each(|seed| run(seed, CommitTiming::AtOnce));
+    sample(0..8, 8).for_each(|seed| run(seed, CommitTiming::Later));
+    sample(8..10, 2).for_each(|seed| run(seed, CommitTiming::AtOnce));
 }
 
 /// Asserts that `command` returns each of 11 elements with roughly equal frequency.

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::client::{Client, with_client_and_log};
 use aryavarth::KvStore;
+use aryavarth_testkit::sample;
 use aryavarth_write_path::{BatchError, BatchNumber, Log, ProposalStatus, ProposedBatch, QueueId};
 use fastrand::Rng;
 use parking_lot::Mutex;
@@ -112,8 +113,8 @@ pub trait CollectionModel: Clone {
 /// Checks a collection against its model while batches are proposed, rejected, applied and
 /// completed at random points, and some changes are rolled back.
 pub fn check_against_model<M: CollectionModel>() {
-    (0..8).for_each(|seed| compare_with_seed::<M>(seed, CommitTiming::Later));
-    (8..10).for_each(|seed| compare_with_seed::<M>(seed, CommitTiming::AtOnce));
+    sample(0..8, 8).for_each(|seed| compare_with_seed::<M>(seed, CommitTiming::Later));
+    sample(8..10, 2).for_each(|seed| compare_with_seed::<M>(seed, CommitTiming::AtOnce));
 }
 
 fn compare_with_seed<M: CollectionModel>(seed: u64, commit: CommitTiming) {

@@ -2,6 +2,7 @@
 //! same blocks as the small representation, and each command must write only a few pieces.
 
 use aryavarth_keyspace::handles::stream::{EntryRange, StreamLoadScope};
+use aryavarth_testkit::{quick_or_full, sample};
 use aryavarth_types::stream::{Stream, StreamId, TrimOptions, TrimPrecision, TrimThreshold};
 use aryavarth_types::types::Collection;
 use fastrand::Rng;
@@ -122,7 +123,7 @@ fn pieces_add_up_to_the_blocks_of_a_small_stream() {
     with_client(|client, _| {
         let mut random = Rng::with_seed(1);
         let mut model = Whole::create(client);
-        for _ in 0..1500 {
+        for _ in 0..quick_or_full(400, 1500) {
             model.change(client, &mut random);
             model.check(client);
             propose_open_batch(client);
@@ -162,7 +163,7 @@ fn ids_of_deleted_pieces_can_be_used_again() {
 #[test]
 fn a_change_of_one_entry_writes_at_most_a_kibibyte() {
     const ROUNDS: u64 = 100;
-    for length in [1, 30, 100, 250] {
+    for length in sample([1, 30, 100, 250], 2) {
         with_client(|client, _| {
             let value = "x".repeat(length);
             for millis in 1..=5 * ROUNDS {

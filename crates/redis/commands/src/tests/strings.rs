@@ -1,6 +1,7 @@
 //! Tests that check long strings against a model and measure how many bytes each change writes.
 
 use aryavarth_keyspace::handles::probe::TestProbe;
+use aryavarth_testkit::sample_in_round;
 use aryavarth_types::hyperloglog::HyperLogLog;
 use aryavarth_types::range::overwrite;
 use fastrand::Rng;
@@ -84,7 +85,7 @@ fn a_string_equals_its_model() {
 
 #[test]
 fn small_changes_write_little_including_the_initial_split() {
-    for length in [900, 1000, 3000, 30_000, 300_000] {
+    for length in sample_in_round([900, 1000, 3000, 30_000, 300_000], 3, 2) {
         let at = |number: u64| number * 7919 % length;
         let lines: [&dyn Fn(u64) -> String; 5] = [
             &|_| "APPEND s 0123456789".to_owned(),
@@ -152,7 +153,7 @@ fn a_hyperloglog_keeps_its_bytes_and_writes_little_at_each_size() {
 
 #[test]
 fn an_item_of_a_bloom_filter_writes_little() {
-    for capacity in [500, 1000, 3000, 30_000, 1_000_000] {
+    for capacity in sample_in_round([500, 1000, 3000, 30_000, 1_000_000], 3, 2) {
         with_client(|client, _| {
             run(client, &format!("BF.RESERVE s 0.01 {capacity}"));
             let count = capacity.min(1000);

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use aryavarth::{Keyspace, KvStore, RangeEnd};
+use aryavarth_testkit::quick_or_full;
 use aryavarth_topology::{ELEMENTS, Slot};
 use aryavarth_types::blocks::InsertionOrder;
 use aryavarth_types::elements::{CollectionId, CollectionPart};
@@ -186,7 +187,7 @@ fn run(seed: u64) {
 
 #[test]
 fn blocks_behave_as_a_map_does() {
-    (0..24).for_each(run);
+    (0..quick_or_full(3, 24)).for_each(run);
 }
 
 #[test]

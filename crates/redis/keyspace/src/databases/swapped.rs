@@ -150,6 +150,7 @@ mod tests {
 
     use aryavarth::disk::sim::{CrashPlan, SimDisk};
     use aryavarth::{Maintenance, Options, WriteEffect};
+    use aryavarth_testkit::sample;
     use aryavarth_topology::Slot;
     use aryavarth_topology::reserved::FUNCTIONS;
     use aryavarth_types::elements::{CollectionId, CollectionPart, encode_owner};
@@ -225,7 +226,7 @@ mod tests {
     #[test]
     fn converting_swapped_databases_for_a_cluster_survives_a_crash_at_any_call() {
         let swapped = swapped_disk();
-        for call in 0.. {
+        for call in sample(0.., 5) {
             let disk = swapped.crashed_image(CrashPlan::KeepAll);
             let store = store_on(&disk);
             disk.crash_at(disk.calls() + call);

@@ -1,5 +1,6 @@
 //! Tests hashes with fixed examples and with random operations checked against a simple model.
 
+use aryavarth_testkit::quick_or_full;
 use aryavarth_topology::Slot;
 use proptest::prelude::*;
 
@@ -167,6 +168,8 @@ fn apply(model: &mut Model, step: &Step) {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(quick_or_full(24, 256)))]
+
     #[test]
     fn a_hash_behaves_like_a_list(commands in prop::collection::vec(
         prop::collection::vec(step(), 0..80), 0..8)

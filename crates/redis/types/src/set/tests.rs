@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use aryavarth_testkit::quick_or_full;
 use proptest::prelude::*;
 
 use super::*;
@@ -85,6 +86,8 @@ fn member() -> impl Strategy<Value = String> {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(quick_or_full(24, 256)))]
+
     #[test]
     fn a_set_behaves_like_a_sorted_one(
         steps in prop::collection::vec((member(), any::<bool>(), 0..20u8), 0..1500)

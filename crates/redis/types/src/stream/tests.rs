@@ -1,6 +1,7 @@
 //! Tests streams against encodings and counts recorded from Redis, and against a model using random
 //! operations.
 
+use aryavarth_testkit::quick_or_full;
 use proptest::prelude::*;
 
 use super::*;
@@ -202,6 +203,8 @@ fn shown<'a>(entries: impl Iterator<Item = Entry<'a>>) -> Model {
 }
 
 proptest! {
+    #![proptest_config(ProptestConfig::with_cases(quick_or_full(24, 256)))]
+
     #[test]
     fn a_stream_behaves_like_a_plain_list(changes in prop::collection::vec(change(), 0..200), ends: (usize, usize)) {
         let mut stream = Stream::default();

@@ -352,6 +352,7 @@ impl Observer for Notifier {
 #[cfg(test)]
 mod tests {
     use aryavarth_keyspace::testing::{RejectingLog, new_test_components};
+    use aryavarth_testkit::quick_or_full;
 
     use super::*;
     use crate::clients::{Clients, ConnectionOrigin};
@@ -362,7 +363,7 @@ mod tests {
         let clients = Clients::default();
         let [one, other] =
             [0, 0].map(|worker| clients.add(ConnectionOrigin::File("x".into()), 0, worker));
-        for round in 0..20_000 {
+        for round in 0..quick_or_full(4000, 20_000) {
             notifier.tracking.start(&one, None);
             notifier.refresh_write_observer();
             std::thread::scope(|scope| {

@@ -12,6 +12,7 @@ use aryavarth_acl::spec::flags::KeyFlags;
 use aryavarth_acl::spec::keys::key_positions;
 use aryavarth_keyspace::handles::context::CommandMode;
 use aryavarth_resp::{Args, Protocol, Reply};
+use aryavarth_testkit::quick_or_full;
 use aryavarth_topology::reserved::FUNCTIONS;
 use fastrand::Rng;
 use xxhash_rust::xxh3::xxh3_64;
@@ -261,6 +262,9 @@ fn commands_open_only_keys_that_they_name() {
             let mut generator = Generator { random, words: Vec::new(), count: None };
             let mut has_opened = false;
             for round in 0..ROUNDS {
+                if has_opened && round >= quick_or_full(REFILL_INTERVAL, ROUNDS) {
+                    break;
+                }
                 if round % REFILL_INTERVAL == 0 {
                     fill(client);
                 }

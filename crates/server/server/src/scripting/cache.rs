@@ -140,6 +140,8 @@ impl ScriptCache {
 
 #[cfg(test)]
 mod tests {
+    use aryavarth_testkit::quick_or_full;
+
     use super::*;
 
     fn script(number: usize) -> Arc<Script> {
@@ -154,7 +156,7 @@ mod tests {
         cache.add(&used, ScriptOrigin::Evaluated, 256 << 20).unwrap();
         cache.add(&loaded, ScriptOrigin::Evaluated, 256 << 20).unwrap();
         cache.add(&loaded, ScriptOrigin::Loaded, 256 << 20).unwrap();
-        for number in 2..150_000 {
+        for number in 2..quick_or_full(3 * MAX_EVALUATED, 150_000) {
             cache.add(&script(number), ScriptOrigin::Evaluated, 256 << 20).unwrap();
             assert!(number % 1000 != 0 || cache.find(used.sha()).is_some());
         }
@@ -167,15 +169,15 @@ mod tests {
     #[test]
     fn long_scripts_are_limited_by_their_memory() {
         let long = |number: usize| {
-            let text = format!("return {number} --{}", "x".repeat(1 << 20));
+            let text = format!("return {number} --{}", "x".repeat(64 << 10));
             Arc::new(Script::new(text.as_bytes()).unwrap())
         };
         let mut cache = ScriptCache::default();
-        let limit = 32 << 20;
+        let limit = 2 << 20;
         for number in 0..20 {
             cache.add(&long(number), ScriptOrigin::Evaluated, limit).unwrap();
         }
-        assert!(cache.memory_usage() <= 2 << 20);
+        assert!(cache.memory_usage() <= 128 << 10);
         let loaded =
             (0..20).filter(|it| cache.add(&long(*it), ScriptOrigin::Loaded, limit).is_ok());
         assert_eq!(loaded.count(), 7);

@@ -14,6 +14,7 @@ use aryavarth::disk::sim::SimDisk;
 use aryavarth::{Durability, Term, WriteBatch};
 use aryavarth_node::StartupMode;
 use aryavarth_settings::{Config, ConfigSources};
+use aryavarth_testkit::quick_or_full;
 use aryavarth_topology::ProposalChain;
 use aryavarth_write_path::{
     BatchError, BatchNumber, BatchNumbering, Log, ProposalStatus, ProposedBatch, QueueId,
@@ -361,7 +362,11 @@ fn lines(commands: &[impl AsRef<str>]) -> String {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig {
+        cases: quick_or_full(24, 256),
+        failure_persistence: None,
+        ..ProptestConfig::default()
+    })]
 
     #[test]
     fn successful_replies_reflect_exactly_the_logged_writes(

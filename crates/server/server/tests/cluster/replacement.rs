@@ -4,7 +4,9 @@
 use std::process::Stdio;
 
 use aryavarth_testkit::cluster::{Client, Outcome};
-use aryavarth_testkit::{Connection, TestCluster, Timeouts, eventually, send_signal};
+use aryavarth_testkit::{
+    Connection, TestCluster, Timeouts, eventually, sample_in_round, send_signal,
+};
 
 use crate::replicated::{self, assert_replies, connect, leader_and_followers, reply_text};
 
@@ -82,7 +84,7 @@ fn survives(mut cluster: TestCluster, loader: impl Fn(&TestCluster) -> usize, ph
     assert_has(&cluster, 1);
     cluster.start_node(node);
 
-    for (generation, phase) in (2..).zip(phases) {
+    for (generation, phase) in (2..).zip(sample_in_round(phases, 2, 1)) {
         cluster.await_healthy();
         let node = loader(&cluster);
         let before = phases_logged(&cluster, phase);

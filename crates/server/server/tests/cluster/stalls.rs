@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use aryavarth_testkit::cluster::{Client, Outcome};
 use aryavarth_testkit::{
-    Connection, Reply, TIMEOUT, TestCluster, TestServer, Timeouts, eventually, free_port,
+    Connection, Reply, TIMEOUT, TestCluster, TestServer, Timeouts, eventually, free_port, sample,
     send_signal, wait_for_value,
 };
 use tempfile::TempDir;
@@ -294,7 +294,7 @@ fn overflow_log(client: &mut Connection) {
 
 #[test]
 fn a_blocked_log_stops_neither_writes_nor_the_shutdown_and_reports_its_losses() {
-    for is_logfile in [false, true] {
+    for is_logfile in sample([false, true], 2) {
         let (server, pipe) = start_with_log_pipe(is_logfile);
         let mut client = server.client();
         overflow_log(&mut client);

@@ -10,6 +10,7 @@ use std::thread;
 
 use aryavarth::disk::sim::SimDisk;
 use aryavarth::{Durability, KvStore, Options};
+use aryavarth_testkit::{is_exhaustive, quick_or_full, sample, sample_in_round};
 use redis::Value;
 
 use crate::machine::{DIRECTORY, SimDiskServer, connect, run};
@@ -98,7 +99,7 @@ fn crash_at(call: u64) -> bool {
     let crashed = disk.is_crashed();
     machine.stop();
     if crashed {
-        for plan in disk.crash_plans() {
+        for plan in sample_in_round(disk.crash_plans(), 11, call) {
             check(&disk.crashed_image(plan), &known, &format!("call {call}, {plan:?}"));
         }
     }
@@ -107,14 +108,14 @@ fn crash_at(call: u64) -> bool {
 
 #[test]
 fn what_was_acknowledged_survives_a_crash_at_any_call() {
-    let step = if std::env::var_os("ARYAVARTH_EXHAUSTIVE").is_some() { 1 } else { 7 };
+    let step = if is_exhaustive() { 1 } else { 7 };
     let mut crashes = 0;
     // The clients cause about 350 disk calls in total, or fewer if their commits are grouped.
-    for call in (1..=500).step_by(step) {
+    for call in sample((1..=500).step_by(step), 3) {
         if !crash_at(call) {
             break;
         }
         crashes += 1;
     }
-    assert!(crashes > 5, "only {crashes} crashes");
+    assert!(crashes > quick_or_full(1, 5), "only {crashes} crashes");
 }

@@ -3,6 +3,7 @@
 
 use aryavarth::Durability;
 use aryavarth::disk::sim::SimDisk;
+use aryavarth_testkit::{is_exhaustive, sample_in_round};
 use redis::{Connection, Value};
 
 use crate::full_disk::fill_disk;
@@ -71,7 +72,7 @@ fn a_crash_leaves_each_value_as_before_or_after_its_command() {
         run(client, line).unwrap();
         states.push(contents(client));
     }
-    let step = if std::env::var_os("ARYAVARTH_EXHAUSTIVE").is_some() { 1 } else { 5 };
+    let step = if is_exhaustive() { 1 } else { 5 };
     for call in (1..).step_by(step) {
         let disk = SimDisk::new();
         let mut machine = SimDiskServer::start(&disk, Durability::Always);
@@ -82,7 +83,7 @@ fn a_crash_leaves_each_value_as_before_or_after_its_command() {
             return;
         };
         machine.stop();
-        for plan in disk.crash_plans() {
+        for plan in sample_in_round(disk.crash_plans(), 31, call) {
             let restarted = SimDiskServer::start(&disk.crashed_image(plan), Durability::Always);
             let found = contents(&mut restarted.client());
             assert!(

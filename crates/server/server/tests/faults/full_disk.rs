@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use aryavarth::Durability;
 use aryavarth::disk::sim::SimDisk;
-use aryavarth_testkit::{TIMEOUT, eventually};
+use aryavarth_testkit::{TIMEOUT, eventually, sample_in_round};
 use redis::{Connection, Value};
 
 use crate::machine::{SimDiskServer, error_code, run};
@@ -123,7 +123,7 @@ fn flushall_waits_for_a_slow_reader() {
 /// The store is the only user of the disk, so deleting data is the only way to free space.
 #[test]
 fn a_full_disk_is_emptied_by_deletes_and_by_flushall() {
-    for durability in [Durability::Always, Durability::Os] {
+    for durability in sample_in_round([Durability::Always, Durability::Os], 2, 1) {
         let disk = SimDisk::new();
         disk.set_capacity(3 << 20);
         let mut machine = SimDiskServer::start(&disk, durability);

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use aryavarth::Durability;
 use aryavarth::disk::sim::SimDisk;
-use aryavarth_testkit::{Connection, Reply, TestCluster, eventually, wait_for_value};
+use aryavarth_testkit::{Connection, Reply, TestCluster, eventually, sample, wait_for_value};
 
 use crate::machine::SimDiskServer;
 use crate::small_disk::SmallDisk;
@@ -433,7 +433,7 @@ fn every_command_without_denyoom_works_on_a_single_server() {
 
 #[test]
 fn a_collection_that_fills_a_single_server_is_drained() {
-    for durability in [Durability::Always, Durability::Os] {
+    for durability in sample([Durability::Always, Durability::Os], 2) {
         on_single_server(durability, 1, drain_collections);
         on_single_server(durability, 1, consume_stream);
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use aryavarth::Durability;
 use aryavarth::disk::sim::SimDisk;
-use aryavarth_testkit::{TIMEOUT, eventually};
+use aryavarth_testkit::{TIMEOUT, eventually, is_exhaustive, quick_or_full, sample};
 use redis::{Connection, Pipeline, RedisResult};
 
 use crate::machine::{SimDiskServer, error_code, run};
@@ -77,11 +77,10 @@ fn a_crash_at_any_call_leaves_all_old_or_all_new_data() {
     let old = data("old", 20);
     let new = Arc::new(data("new", 30));
     let expected = [contents_of(&old), contents_of(&new)];
-    let is_exhaustive = std::env::var_os("ARYAVARTH_EXHAUSTIVE").is_some();
     let modes = [Durability::Os, Durability::Always];
-    for durability in modes.into_iter().take(if is_exhaustive { 2 } else { 1 }) {
+    for durability in modes.into_iter().take(if is_exhaustive() { 2 } else { 1 }) {
         let mut outcomes = [0; 2];
-        for call in 1.. {
+        for call in sample(1.., 10) {
             let disk = SimDisk::new();
             let mut machine = filled(&disk, durability, &old);
             let mut client = machine.client();
@@ -97,7 +96,7 @@ fn a_crash_at_any_call_leaves_all_old_or_all_new_data() {
                 break;
             }
             let plans = disk.crash_plans();
-            let step = if is_exhaustive { 1 } else { plans.len() };
+            let step = if is_exhaustive() { 1 } else { plans.len() };
             for plan in plans.into_iter().skip(call as usize % step).step_by(step) {
                 let machine = SimDiskServer::start(&disk.crashed_image(plan), durability);
                 let found = contents(&machine);
@@ -108,7 +107,7 @@ fn a_crash_at_any_call_leaves_all_old_or_all_new_data() {
                 await_clean(&machine);
             }
         }
-        assert!(outcomes.iter().all(|count| *count > 2), "{outcomes:?}");
+        assert!(outcomes.iter().all(|count| *count > quick_or_full(0, 2)), "{outcomes:?}");
     }
 }
 
@@ -123,7 +122,7 @@ fn a_full_disk_leaves_all_old_or_all_new_data() {
     for (new, keep) in [(&short_values, 0), (&short_values, 3600), (&long_value, 0)] {
         let expected = [contents_of(&old), contents_of(new)];
         let mut outcomes = [0; 2];
-        for capacity in (700..2800).step_by(200) {
+        for capacity in sample((700..2800).step_by(200), 4) {
             let disk = SimDisk::new();
             disk.set_capacity(capacity << 10);
             let machine = SimDiskServer::start_with(&disk, |it| {

@@ -9,7 +9,7 @@ use aryavarth::disk::sim::{CrashPlan, SimDisk};
 use aryavarth::{Keyspace, KvStore, Options};
 use aryavarth_node::StartupMode;
 use aryavarth_server::start_node_with_disk;
-use aryavarth_testkit::{Reply, TestServer, encode_request, eventually};
+use aryavarth_testkit::{Reply, TestServer, encode_request, eventually, sample};
 use aryavarth_topology::CHANGES;
 use aryavarth_topology::reserved::REPLICATION_POSITION;
 
@@ -102,8 +102,8 @@ fn has_later_sequences(disk: SimDisk, dir: &Path) -> bool {
 
 /// Crashes a replica at each disk call in turn while it applies `writes`. Returns the number of
 /// full resynchronizations, excluding those needed because a power failure left a gap in the
-/// sequence numbers.
-fn crash_during(writes: &str, durability: &str) -> u64 {
+/// sequence numbers. At the quick test depth, only one of every `one_in` calls is tried.
+fn crash_during(writes: &str, durability: &str, one_in: u64) -> u64 {
     const READS: &str = "DBSIZE, LLEN list, LLEN long, STRLEN text, SELECT 2, DBSIZE, LLEN list";
     let source = source();
     let dir = tempfile::tempdir().unwrap();
@@ -116,7 +116,7 @@ fn crash_during(writes: &str, durability: &str) -> u64 {
     let expected = send(&source, READS);
     let mut crashes = 0;
     let mut after_gaps = 0;
-    for call in 1.. {
+    for call in sample(1.., one_in) {
         let Some(disk) =
             crashed_at(call, &before, dir.path(), &source, &[("durability", durability)])
         else {
@@ -145,12 +145,12 @@ fn a_replica_resumes_after_a_crash_at_any_call() {
         "RPUSH list b, SELECT 2, RPUSH list c, FLUSHDB, RPUSH list d, FUNCTION FLUSH, RPUSH list e, SELECT 0, \
          {long}, MULTI, APPEND text f, RPUSH list g, EXEC, {long}, PUBLISH news h, RPUSH list i"
     );
-    assert_eq!(crash_during(&writes, "always"), 0);
+    assert_eq!(crash_during(&writes, "always", 24), 0);
 }
 
 #[test]
 fn a_crash_during_swapdb_neither_repeats_nor_skips_it() {
-    crash_during("RPUSH list b, SWAPDB 0 2, RPUSH list c", "os");
+    crash_during("RPUSH list b, SWAPDB 0 2, RPUSH list c", "os", 2);
 }
 
 #[test]
@@ -165,7 +165,7 @@ fn a_replica_that_has_begun_a_flush_does_not_continue_a_history_without_it() {
     eventually("the sibling has the keys", || send(&sibling, "DBSIZE") == [Reply::Integer(2)]);
     send(&sibling, "REPLICAOF NO ONE");
     send(&old, "FLUSHALL");
-    for call in 1.. {
+    for call in sample(1.., 2) {
         let Some(disk) = crashed_at(call, &before, dir.path(), &old, &[]) else { break };
         let image = disk.crashed_image(CrashPlan::KeepAll);
         let replica = Replica::start(&image, dir.path(), &sibling, &[]);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use aryavarth::disk::sim::SimDisk;
 use aryavarth::{Durability, KvStore, Options};
+use aryavarth_testkit::{is_exhaustive, quick_or_full, sample, sample_in_round};
 
 use crate::machine::{DIRECTORY, SimDiskServer};
 
@@ -45,7 +46,7 @@ fn crash_at(call: u64) -> bool {
     let crashed = disk.is_crashed();
     machine.stop();
     if crashed {
-        for plan in disk.crash_plans() {
+        for plan in sample_in_round(disk.crash_plans(), 13, call) {
             let what = format!("call {call}, {plan:?}");
             let options = Options::default().disk(Arc::new(disk.crashed_image(plan)));
             let store = KvStore::open_with(DIRECTORY, options).unwrap();
@@ -60,7 +61,7 @@ fn crash_at(call: u64) -> bool {
 
 #[test]
 fn a_script_is_atomic_across_a_crash() {
-    let step = if std::env::var_os("ARYAVARTH_EXHAUSTIVE").is_some() { 1 } else { 9 };
-    let crashes = (1..=200).step_by(step).take_while(|call| crash_at(*call)).count();
-    assert!(crashes > 3, "only {crashes} crashes");
+    let step = if is_exhaustive() { 1 } else { 9 };
+    let crashes = sample((1..=200).step_by(step), 4).take_while(|call| crash_at(*call)).count();
+    assert!(crashes > quick_or_full(0, 3), "only {crashes} crashes");
 }

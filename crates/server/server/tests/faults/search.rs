@@ -4,6 +4,7 @@
 use aryavarth::Durability;
 use aryavarth::disk::sim::{CrashPlan, SimDisk};
 use aryavarth_settings::Bytes;
+use aryavarth_testkit::sample;
 use redis::Connection;
 
 use crate::machine::{SimDiskServer, run};
@@ -40,7 +41,7 @@ fn an_index_equals_the_store_after_a_crash_at_each_call() {
     }
     machine.stop();
 
-    for call in 0.. {
+    for call in sample(0.., 6) {
         let disk = saved.crashed_image(CrashPlan::LoseUnsynced);
         let mut machine = start(&disk);
         let client = &mut machine.client();

@@ -3,7 +3,7 @@
 use aryavarth::Durability;
 use aryavarth::disk::sim::SimDisk;
 use aryavarth_settings::{Bytes, EvictionPolicy};
-use aryavarth_testkit::Connection;
+use aryavarth_testkit::{Connection, sample_in_round};
 
 use crate::machine::SimDiskServer;
 
@@ -28,7 +28,8 @@ fn fill(maxmemory: u64, policy: EvictionPolicy) -> u64 {
 
 #[test]
 fn writers_wait_for_compaction() {
-    for policy in [EvictionPolicy::AllKeysLru, EvictionPolicy::AllKeysRandom] {
+    for policy in sample_in_round([EvictionPolicy::AllKeysLru, EvictionPolicy::AllKeysRandom], 2, 1)
+    {
         let part = fill(VOLUME / 4 * 3, policy);
         assert!(part >= 70, "{policy:?}: {part} %");
     }

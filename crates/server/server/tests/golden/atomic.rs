@@ -1,7 +1,7 @@
 //! Tests that a command that reads several keys sees a consistent snapshot of them during
 //! concurrent writes.
 
-use aryavarth_testkit::{Connection, Reply};
+use aryavarth_testkit::{Connection, Reply, quick_or_full};
 
 use crate::host::GoldenServer;
 
@@ -106,7 +106,7 @@ fn reads_in_a_row_see_whole_transactions() {
 fn reads_in_a_row_see_whole_transactions_of_a_cluster() {
     let mut host = host("always");
     host.configure_as_node(Some(1));
-    reads_in_a_row(host, 1_000);
+    reads_in_a_row(host, quick_or_full(100, 1_000));
 }
 
 /// `DBSIZE` must always be 2: the reader's own key, plus a key that is being renamed back and
@@ -119,7 +119,7 @@ fn dbsize_counts_whole_transactions() {
     reader.call(&[b"SET", b"a", b"x"]);
     let writer = std::thread::spawn(move || {
         let mut writer = Connection::open_unix(&socket).unwrap();
-        for round in 0..2_000 {
+        for round in 0..quick_or_full(400, 2_000) {
             let (from, to) = if round % 2 == 0 { (b"a", b"b") } else { (b"b", b"a") };
             writer.call(&[b"RENAME", from, to]);
         }
@@ -145,7 +145,7 @@ fn both_are_the_same(reader: &mut Connection) {
 
 #[test]
 fn mget_reads_a_consistent_snapshot() {
-    while_both_change("os", 20_000, 1, both_are_the_same);
+    while_both_change("os", quick_or_full(2000, 20_000), 1, both_are_the_same);
     while_both_change("always", 200, 1, both_are_the_same);
 }
 

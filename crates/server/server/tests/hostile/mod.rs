@@ -10,7 +10,7 @@ use aryavarth::disk::sim::SimDisk;
 use aryavarth_connections::clients::ConnectionEvent;
 use aryavarth_server::{Server, start_with_disk};
 use aryavarth_settings::Config;
-use aryavarth_testkit::{TIMEOUT, TestServer, eventually};
+use aryavarth_testkit::{TIMEOUT, TestServer, eventually, quick_or_full};
 use aryavarth_topology::sealed;
 use aryavarth_types::types::ValueType;
 
@@ -310,12 +310,12 @@ fn a_reply_beyond_the_hard_limit_ends_the_connection() {
 
 #[test]
 fn deep_pipelines_are_answered_in_full() {
-    const DEPTH: usize = 200_000;
+    let depth = quick_or_full(30_000, 200_000);
     for durability in ["os", "always"] {
         let host = Host::start(&[("durability", durability)]);
         let mut client = host.client();
-        client.send(&request(&[b"INCR", b"counter"]).repeat(DEPTH));
-        let expected: String = (1..=DEPTH).map(|number| format!(":{number}\r\n")).collect();
+        client.send(&request(&[b"INCR", b"counter"]).repeat(depth));
+        let expected: String = (1..=depth).map(|number| format!(":{number}\r\n")).collect();
         let got = client.read(expected.len());
         assert!(got == expected.as_bytes(), "{durability}");
     }

@@ -1,5 +1,7 @@
 //! Tests large Bloom filters, which are stored in chunks.
 
+use aryavarth_testkit::quick_or_full;
+
 use super::Test;
 use super::step::ModelStep;
 
@@ -15,23 +17,24 @@ fn written(test: &mut Test) -> (u64, u64) {
 }
 
 #[test]
-fn an_addition_to_a_filter_of_100_mb_writes_only_its_chunks() {
+fn an_addition_to_a_large_filter_writes_only_its_chunks() {
+    let megabytes = quick_or_full(4, 100);
     let mut test = Test::new("os");
     test.run(
-        &[ModelStep::expect_ok("BF.RESERVE filter 0.01 73000000".to_owned())],
+        &[ModelStep::expect_ok(format!("BF.RESERVE filter 0.01 {}", megabytes * 730_000))],
         "an empty filter",
     );
     assert!(written(&mut test).1 < 10_000);
     // Set one bit in every byte of the filter, so that all of its chunks are stored.
     let piece = "@".repeat(4_000_000);
-    for end in (1..=25).map(|number| number * piece.len()) {
+    for end in (1..=megabytes / 4).map(|number| number * piece.len()) {
         test.run(
             &[ModelStep::expect_ok(format!("BF.LOADCHUNK filter {} {piece}", end + 1))],
             "its bits",
         );
     }
     let before = written(&mut test);
-    assert!(before.1 > 100_000_000);
+    assert!(before.1 > megabytes as u64 * 1_000_000);
     test.run(
         &[1, 0].map(|is_new| ModelStep::expect_integer("BF.ADD filter item".to_owned(), is_new)),
         "added",

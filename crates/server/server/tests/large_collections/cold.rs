@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use aryavarth::disk::sim::SimDisk;
 use aryavarth_server::start_with_disk;
-use aryavarth_testkit::{Reply, TestServer, encode_request};
+use aryavarth_testkit::{Reply, TestServer, encode_request, quick_or_full};
 use fastrand::Rng;
 
 use crate::embedded::InProcessServer;
@@ -41,7 +41,7 @@ fn run(durability: &str, memory_budget: &str, seed: u64) {
     let mut test = Test::of(InProcessServer::start_with_launcher(setup, |config, sources| {
         start_with_disk(Arc::new(disk.clone()), config, sources)
     }));
-    for round in 0..200 {
+    for round in 0..quick_or_full(50, 200) {
         let context = format!("{durability}, {memory_budget}, seed {seed}, round {round}");
         let steps = test.draw(&mut random);
         let has_script = steps.iter().any(|step| step.arguments()[0] == b"EVAL");
@@ -57,7 +57,7 @@ fn run(durability: &str, memory_budget: &str, seed: u64) {
             test.check_all(&context);
         }
     }
-    assert!(test.server.server().stats.server_totals().disk_waits > 100);
+    assert!(test.server.server().stats.server_totals().disk_waits > quick_or_full(25, 100));
 }
 
 #[test]

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use aryavarth_testkit::{Connection, Reply, TestServer};
+use aryavarth_testkit::{Connection, Reply, TestServer, sample, sample_in_round};
 
 use crate::cost_table::{CostSection, MAX_BYTES, MeasuredValue, TABLE, execute, sections};
 
@@ -85,15 +85,18 @@ fn offenders(section: &CostSection, commands: &Commands) -> Vec<String> {
     let server = TestServer::new().set("durability", "interval:1s").start();
     let client = &mut server.client();
     let mut found = Vec::new();
-    for row in section.rows.iter().filter(|row| row.iter().any(|it| commands.writes(it))) {
+    let rows = section.rows.iter().filter(|row| row.iter().any(|it| commands.writes(it)));
+    for (round, row) in (0..).zip(sample(rows, 2)) {
+        let sizes = sample_in_round(section.sizes.clone(), section.sizes.len() as u64, round + 2);
+        let sizes = Vec::from_iter(sizes);
         let measure = |size: &usize| {
             let mut subject = MeasuredValue::new(client, section, *size, row);
             appended(client, &mut subject, row)
         };
-        let by_size: Vec<Vec<u64>> = section.sizes.iter().map(measure).collect();
+        let by_size: Vec<Vec<u64>> = sizes.iter().map(measure).collect();
         for (place, command) in row.iter().enumerate() {
             let bytes: Vec<u64> = by_size.iter().map(|averages| averages[place]).collect();
-            let line = format!("{} {:?}: {bytes:?} B: {command}", section.name, section.sizes);
+            let line = format!("{} {sizes:?}: {bytes:?} B: {command}", section.name);
             eprintln!("{line}");
             let allowed = u64::from(commands.writes(command))..=MAX_BYTES;
             if !bytes.iter().all(|bytes| allowed.contains(bytes)) {
@@ -128,8 +131,8 @@ fn each_command_with_keys_has_a_row_or_a_reason() {
 #[test]
 fn all_rows_run_without_errors() {
     let server = TestServer::new().set("durability", "interval:1s").start();
-    for section in sections() {
-        for row in &section.rows {
+    for (round, section) in (0..).zip(sections()) {
+        for row in sample_in_round(&section.rows, 3, round) {
             MeasuredValue::new(&mut server.client(), &section, section.sizes[0], row);
         }
     }

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use aryavarth_server::start_with_disk;
-use aryavarth_testkit::{Connection, Reply, TestServer, eventually};
+use aryavarth_testkit::{Connection, Reply, TestServer, eventually, quick_or_full, sample};
 
 use super::Test;
 use crate::embedded::InProcessServer;
@@ -82,7 +82,7 @@ fn a_long_read_sees_a_consistent_snapshot() {
     let [mut reader, mut writer] = [(); 2].map(|()| Client::new(&test));
     writer.push(LENGTH);
     let writing = std::thread::spawn(move || {
-        for _ in 0..10_000 {
+        for _ in 0..quick_or_full(1000, 10_000) {
             writer.call("LMOVE list list LEFT RIGHT");
         }
     });
@@ -106,7 +106,7 @@ fn keys_returns_a_consistent_snapshot() {
     let [mut reader, mut writer] = [(); 2].map(|()| Client::new(&test));
     writer.call(&with_many("MSET", "key:# value", COUNT));
     let writing = std::thread::spawn(move || {
-        for number in 0..COUNT {
+        for number in sample(0..COUNT, 4) {
             writer.call(&format!("RENAME key:{number} renamed:{number}"));
         }
     });
@@ -194,7 +194,7 @@ fn a_command_with_many_keys_is_atomic() {
     let [mut reader, mut writer] = [(); 2].map(|()| Client::new(&test));
     let last = COUNT - 1;
     let writing = std::thread::spawn(move || {
-        for round in 0..10 {
+        for round in 0..quick_or_full(3, 10) {
             writer.call(&with_many("MSET", &format!("key:# {round}"), COUNT));
             let removed = writer.call(&with_many("UNLINK key:0", "key:#", COUNT));
             assert_eq!(removed, Reply::Integer(COUNT as i64), "a key counts once");

@@ -28,7 +28,9 @@ mod strings;
 use std::time::Duration;
 
 use aryavarth::KvStore;
-use aryavarth_testkit::{Connection, Reply, TestServer, encode_request, eventually};
+use aryavarth_testkit::{
+    Connection, Reply, TestServer, encode_request, eventually, quick_or_full, sample,
+};
 use aryavarth_topology::ELEMENTS;
 use fastrand::Rng;
 
@@ -175,7 +177,7 @@ fn large_collections_behave_like_simple_models() {
 
 #[test]
 fn uncommitted_changes_are_seen_and_committed() {
-    (10..12).for_each(|seed| run("always", seed, 300));
+    sample(10..12, 2).for_each(|seed| run("always", seed, quick_or_full(100, 300)));
 }
 
 fn elements_in(store: &KvStore) -> u64 {

@@ -4,7 +4,7 @@
 use std::fs;
 use std::path::PathBuf;
 
-use aryavarth_testkit::{Connection, Reply, TestServer, eventually};
+use aryavarth_testkit::{Connection, Reply, TestServer, eventually, quick_or_full};
 
 use super::search::{
     assert_error, first_index_stat, is_graph_complete, run, run_command, run_pipeline,
@@ -354,7 +354,7 @@ fn extreme_vectors_of_each_type_and_metric_are_found_or_refused() {
         run(client, "FLUSHALL");
         run(client, &format!("FT.CREATE i SCHEMA {}", fields.join(" ")));
         let mut vector = || [(); 2].map(|()| rng.choice(&finite).unwrap().clone()).concat();
-        for _ in 0..3 {
+        for _ in 0..quick_or_full(2, 3) {
             for key in 0..KEYS {
                 client.call(&[b"HSET", key.to_string().as_bytes(), b"v", &vector()]);
             }

@@ -2,7 +2,7 @@
 
 use aryavarth_keyspace::eviction::limit::WriteAdmission;
 use aryavarth_settings::{Bytes, EvictionPolicy};
-use aryavarth_testkit::eventually;
+use aryavarth_testkit::{eventually, sample_in_round};
 use aryavarth_write_path::QueueId;
 
 use super::admin;
@@ -97,13 +97,14 @@ fn each_policy_keeps_the_data_and_the_disk_use_within_limits() {
     let settings = [("segment-size", &*segment), ("maxmemory", &*limit)];
     let service = Service::start(&[settings[0], settings[1], ("maxmemory-policy", "allkeys-lru")]);
     check_limits(&service, "allkeys-lru");
-    for policy in ["allkeys-lfu", "volatile-lru", "volatile-lfu", "volatile-random", "volatile-ttl"]
-    {
+    let others = ["allkeys-lfu", "volatile-lru", "volatile-lfu", "volatile-random", "volatile-ttl"];
+    let others = Vec::from_iter(sample_in_round(others, 5, 4));
+    for policy in &others {
         service.set("maxmemory-policy", policy).unwrap();
         check_limits(&service, policy);
     }
     let evicted = service.server().data.evicted_key_count();
-    assert!(evicted > 5 * KEYS as u64 / 2);
+    assert!(evicted > (others.len() * KEYS / 2) as u64);
     let (_, metrics) = admin::get(&service, "/metrics");
     let metric = |line: &str| line.starts_with("aryavarth_evicted_keys_total ");
     assert!(metrics.lines().any(|line| metric(line) && !line.ends_with(" 0")), "{metrics}");

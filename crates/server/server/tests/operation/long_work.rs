@@ -4,7 +4,7 @@
 //! Each server has a single worker thread. The long commands would run far longer than the tests
 //! do, so receiving a reply to one shows that the operator had to wait for it.
 
-use aryavarth_testkit::{Connection, Reply, TestServer, eventually};
+use aryavarth_testkit::{Connection, Reply, TestServer, eventually, quick_or_full};
 
 /// A JSON path that takes many seconds to evaluate on the key `doc`.
 const COSTLY_PATH: &str = "$[?(@ =~ 'a[ab]{9000}c')]";
@@ -246,7 +246,7 @@ fn subscribe_slowly(server: &TestServer, count: usize) -> Connection {
 #[test]
 fn long_comparisons_with_channels_leave_the_worker() {
     let (server, mut operator) = start();
-    let _subscriber = subscribe_slowly(&server, 2000);
+    let _subscriber = subscribe_slowly(&server, quick_or_full(300, 2000));
     let channel = "a".repeat(1 << 20);
     let publish = ["PUBLISH", &channel, "x"];
     let cases: [(&str, &[&[&str]]); 2] =

@@ -7,7 +7,7 @@ use aryavarth_settings::{
     Config, ConfigSources, LiveConfig, Mutability, RedisArguments, SETTINGS, Setting,
     UserRewritePolicy,
 };
-use aryavarth_testkit::{Connection, Reply};
+use aryavarth_testkit::{Connection, Reply, sample};
 
 use super::service::{Service, assert_reply, write};
 
@@ -113,7 +113,8 @@ fn each_accepted_value_of_each_setting_is_read_back() {
             shown(&service).into_keys().map(|name| (values_of(&name).into_iter(), name)).collect();
         let mut unchanged: BTreeSet<&str> =
             SETTINGS.iter().filter(|it| it.reach == Mutability::Live).map(|it| it.name).collect();
-        loop {
+        let mut checked_rounds = sample(0.., 4).peekable();
+        for round in 0.. {
             let before = shown(&service);
             untried.retain_mut(|(values, name)| values.any(|it| service.set(name, &it).is_ok()));
             if untried.is_empty() {
@@ -121,6 +122,9 @@ fn each_accepted_value_of_each_setting_is_read_back() {
             }
             let saved = shown(&service);
             unchanged.retain(|name| before[*name] == saved[*name]);
+            if checked_rounds.next_if_eq(&round).is_none() {
+                continue;
+            }
             service.server().config.rewrite(&UserRewritePolicy::Keep).unwrap();
             service.stop().unwrap();
             service = start();

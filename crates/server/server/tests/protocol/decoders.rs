@@ -2,16 +2,16 @@
 //! as `tests/fuzz/`, but with fewer inputs and no coverage guidance.
 //!
 //! The inputs are generated from fixed seeds, so failures are reproducible.
-//! `ARYAVARTH_EXHAUSTIVE=1` runs fifty times as many.
 
 use std::path::Path;
 
 use aryavarth::fuzzing::run_with_random_inputs;
 use aryavarth_server::fuzzing;
+use aryavarth_testkit::{fuzz_input_count, quick_or_full};
 
 #[test]
 fn bytes_as_requests() {
-    run_with_random_inputs(5000, 200, |bytes| _ = fuzzing::requests(bytes));
+    run_with_random_inputs(fuzz_input_count(5000), 200, |bytes| _ = fuzzing::requests(bytes));
 }
 
 #[test]
@@ -34,7 +34,7 @@ fn parts_of_requests_in_any_order() {
         "\n",
         "$4\r\n",
     ];
-    run_with_random_inputs(20_000, 30, |bytes| {
+    run_with_random_inputs(fuzz_input_count(20_000), 30, |bytes| {
         let text: String = bytes.iter().map(|byte| PARTS[usize::from(byte % 16)]).collect();
         fuzzing::requests(text.as_bytes());
     });
@@ -42,7 +42,7 @@ fn parts_of_requests_in_any_order() {
 
 #[test]
 fn conversations_of_any_kind() {
-    run_with_random_inputs(400, 600, fuzzing::conversation);
+    run_with_random_inputs(fuzz_input_count(400), 600, fuzzing::conversation);
 }
 
 /// Runs a fuzz target on each of its seed files, both unchanged and with random bit flips.
@@ -56,7 +56,7 @@ fn replay(name: &str, target: fn(&[u8]) -> usize) {
         let is_finding = file.file_name().to_string_lossy().starts_with("found-");
         assert!(target(&seed) > 0 || is_finding, "{} is refused", file.path().display());
         let mut random = fastrand::Rng::with_seed(1);
-        for _ in 0..20 {
+        for _ in 0..quick_or_full(4, 20) {
             let mut changed = seed.clone();
             changed[random.usize(..seed.len())] ^= 1 << random.u8(..8);
             target(&changed);

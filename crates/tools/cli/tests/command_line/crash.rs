@@ -8,6 +8,8 @@ use std::process::{Child, Command, Stdio};
 use std::thread;
 use std::time::Duration;
 
+use aryavarth_testkit::quick_or_full;
+
 use crate::TestDir;
 
 const ROUNDS: u64 = 12;
@@ -46,10 +48,10 @@ fn kill(mut child: Child, delay: Duration, wait_for_first: bool) -> usize {
 #[test]
 fn what_was_acknowledged_survives_kill_9() {
     let place = TestDir::new();
-    let whole: Vec<String> = (0..400_000).map(line).collect();
+    let whole: Vec<String> = (0..quick_or_full(100_000, 400_000)).map(line).collect();
     let seed = RandomState::new().hash_one(0);
     let mut stored = 0;
-    for round in 0..ROUNDS {
+    for round in 0..quick_or_full(4, ROUNDS) {
         if stored == whole.len() {
             break;
         }

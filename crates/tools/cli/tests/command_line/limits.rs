@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use aryavarth_resp::cmd;
-use aryavarth_testkit::{Connection, Reply, TestCluster, eventually};
+use aryavarth_testkit::{Connection, Reply, TestCluster, eventually, sample_in_round};
 
 use crate::TestDir;
 use crate::ways_out::{Node, TRANSFER_METHODS, reply_to_string, run, start_server};
@@ -129,7 +129,8 @@ fn contents(client: &mut Connection) -> BTreeMap<&'static str, Reply> {
 fn check_all_ways(limits: &'static Limits) {
     let lengths = find_lengths(limits);
     let mut failures = Vec::new();
-    for (name, way) in TRANSFER_METHODS.iter().filter(|(name, _)| !limits.refusing.contains(name)) {
+    let methods = TRANSFER_METHODS.iter().filter(|(name, _)| !limits.refusing.contains(name));
+    for (name, way) in sample_in_round(methods, 4, 1) {
         let lengths = lengths.clone();
         let fill = move |client: &mut Connection| {
             for ((writes, _), length) in WRITES.iter().zip(&lengths) {

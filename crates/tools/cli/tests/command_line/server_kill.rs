@@ -10,14 +10,17 @@
 //! ```
 //!
 //! The number of replies before the kill is fixed for each round, but which requests are in flight
-//! depends on thread scheduling. Set `ARYAVARTH_EXHAUSTIVE=1` to run a hundred rounds.
+//! depends on thread scheduling. Set `TEST_DEPTH=exhaustive` to run a hundred rounds.
 
 use std::collections::VecDeque;
 use std::io;
 use std::path::Path;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use aryavarth_testkit::{Connection, Reply, TestServer, encode_request, eventually, take_reply};
+use aryavarth_testkit::{
+    Connection, Reply, TestServer, encode_request, eventually, is_exhaustive, quick_or_full,
+    take_reply,
+};
 
 use crate::TestDir;
 
@@ -253,7 +256,7 @@ fn check(server: &TestServer, known: &mut [ClientModel]) {
 
 #[test]
 fn what_was_acknowledged_survives_kill_9_under_load() {
-    let rounds = if std::env::var_os("ARYAVARTH_EXHAUSTIVE").is_some() { 100 } else { 10 };
+    let rounds = if is_exhaustive() { 100 } else { quick_or_full(3, 10) };
     let place = TestDir::new();
     let mut known = vec![ClientModel::default(); DEPTHS.len()];
     // Use small files so that the kill can land in the middle of a checkpoint or compaction.

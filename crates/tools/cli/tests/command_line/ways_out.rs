@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::os::unix::fs::FileExt;
 
-use aryavarth_testkit::{Connection, Reply, TestServer, eventually, free_port};
+use aryavarth_testkit::{Connection, Reply, TestServer, eventually, free_port, sample};
 use assert_cmd::assert::Assert;
 use predicates::prelude::PredicateBooleanExt as _;
 use predicates::str::contains;
@@ -332,7 +332,7 @@ fn restore_to_server(from: Node, to: &TestDir, options: &[&str]) {
 
 fn check_all_ways(sizes: &[Size]) {
     let mut differences = Vec::new();
-    for (name, way) in TRANSFER_METHODS {
+    for (name, way) in sample(TRANSFER_METHODS, 4) {
         eprintln!("{name}");
         let mut from = Node::filled(sizes);
         let to = TestDir::new();

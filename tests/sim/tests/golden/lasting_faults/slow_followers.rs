@@ -1,5 +1,7 @@
 //! Tests with followers that are responsive but slow to receive or apply log entries.
 
+use aryavarth_testkit::{sample, sample_in_round};
+
 use super::*;
 
 /// Number of keys in each write, chosen so that applying it takes half a second on a slow disk.
@@ -50,7 +52,7 @@ fn backpressure_keeps_a_slow_majority_ready_to_take_over() {
 
 #[test]
 fn one_slow_follower_is_a_risk_that_slows_no_client_and_stops_no_writes() {
-    for victim in 0..2 {
+    for victim in sample(0..2, 2) {
         // Slow down the follower that would be the first to start an election.
         let (mut scene, leader, [slow, fast]) = Scene::replicated();
         scene.cluster.set_apply_latency(slow, EFFECT_TIME);
@@ -68,7 +70,7 @@ fn one_slow_follower_is_a_risk_that_slows_no_client_and_stops_no_writes() {
 
 #[test]
 fn a_graceful_stop_waits_for_a_follower_behind_a_narrow_link() {
-    for (victim, pause) in [(0, 0), (1, 0), (1, 4)] {
+    for (victim, pause) in sample_in_round([(0, 0), (1, 0), (1, 4)], 3, 2) {
         let (mut scene, leader, [slow, fast]) = Scene::replicated();
         scene.disturb(LinkFault::Narrow(250_000), |_, to| to == slow);
         let write = format!("SET key {}", "x".repeat(100_000));
@@ -97,7 +99,7 @@ fn a_graceful_stop_does_not_wait_for_a_node_that_is_down() {
 
 #[test]
 fn a_graceful_stop_ends_under_a_load_that_the_slow_follower_cannot_take() {
-    for (victim, is_narrow) in [(0, false), (0, true), (1, true)] {
+    for (victim, is_narrow) in sample([(0, false), (0, true), (1, true)], 3) {
         let (mut scene, leader, [slow, fast]) = Scene::replicated();
         match is_narrow {
             true => scene.disturb(LinkFault::Narrow(50_000), |_, to| to == slow),

@@ -2,6 +2,7 @@
 //! heartbeats.
 
 use aryavarth_replication::Activity;
+use aryavarth_testkit::sample;
 use aryavarth_topology::status::HealthProblem;
 
 use super::*;
@@ -45,10 +46,10 @@ impl Scene {
 
 #[test]
 fn a_stalled_leader_is_replaced_whether_or_not_clients_write() {
-    for mode in [Mode::Sharded, Mode::Replicated] {
+    for mode in sample([Mode::Sharded, Mode::Replicated], 2) {
         let scene = Scene::new(mode, 3, SECOND);
         for (activity, has_writes) in
-            ACTIVITIES.into_iter().flat_map(|it| [(it, false), (it, true)])
+            sample(ACTIVITIES.into_iter().flat_map(|it| [(it, false), (it, true)]), 2)
         {
             eprintln!("{mode:?}, {activity:?}, writes: {has_writes}");
             let victim = scene.leader(SHARD);

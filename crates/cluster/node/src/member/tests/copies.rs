@@ -3,6 +3,7 @@
 
 use std::net::SocketAddr;
 
+use aryavarth_testkit::{sample, sample_in_round};
 use aryavarth_topology::NodeId;
 
 use super::harness::{
@@ -76,7 +77,7 @@ fn production(world: &TestSimulation) -> Vec<TestNode<'_>> {
 
 #[test]
 fn a_copy_waits_while_its_original_restarts_whether_or_not_it_is_behind() {
-    for is_behind in [true, false] {
+    for is_behind in sample_in_round([true, false], 2, 1) {
         let world = TestSimulation::new();
         let _entered = world.enter();
         let mut places = production(&world);
@@ -194,7 +195,7 @@ fn a_rolled_back_node_is_replaced_at_an_address_that_the_members_list() {
 
 #[test]
 fn all_nodes_restart_at_new_addresses() {
-    for lists_all in [true, false] {
+    for lists_all in sample([true, false], 2) {
         let world = TestSimulation::new();
         let _entered = world.enter();
         let mut places = production(&world);

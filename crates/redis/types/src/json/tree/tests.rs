@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use aryavarth_testkit::quick_or_full;
 use aryavarth_topology::Slot;
 
 use super::*;
@@ -70,7 +71,7 @@ fn malformed_nodes_cause_no_panic() {
     let new = document(62);
     let totals = Tree::build(&mut valid, &old).unwrap();
     let mut random = fastrand::Rng::with_seed(1);
-    for _ in 0..3000 {
+    for _ in 0..quick_or_full(250, 3000) {
         let mut nodes = valid.clone();
         let node = random.choice(nodes.values_mut()).unwrap();
         let reach = if random.bool() { 12 } else { 500 };

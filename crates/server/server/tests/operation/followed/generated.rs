@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use aryavarth_testkit::eventually;
+use aryavarth_testkit::{eventually, quick_or_full};
 use redis::{Connection, Value};
 
 use super::{client, info, run};
@@ -196,7 +196,8 @@ fn compare_with_replica(changes_keep: &str) {
         // Use `durability always` in some rounds, so that batches are still in flight while later
         // commands run.
         source.set("durability", if round % 4 == 1 { "always" } else { "os" }).unwrap();
-        let mut commands: Vec<Words> = (0..80).flat_map(|_| generator.step()).collect();
+        let mut commands: Vec<Words> =
+            (0..quick_or_full(12, 80)).flat_map(|_| generator.step()).collect();
         if round >= 8 && round % 4 == 0 {
             commands.insert(0, generator.expand(RARE[round / 4 - 2]));
         }
