@@ -161,13 +161,16 @@ impl Compactor {
         }
         let mut survivors = self.maintenance.lock();
         let mut done = Compacted::default();
-        if let Some(victim) = SegmentSurvey::of(&self.segments).choose_victim(
-            self,
-            survivors.output_segment_id(),
-            effort,
-            None,
-        ) {
-            survivors.compact(self, &victim, effort, &mut done)?;
+        let output = survivors.output_segment_id();
+        let victim = SegmentSurvey::of(&self.segments).choose_victim(self, output, effort, None);
+        let Some(victim) = victim else { return Ok(done) };
+        let _loan = self.borrow_disk_space();
+        survivors.compact(self, &victim, effort, &mut done)?;
+        drop((victim, survivors));
+        if self.is_low_on_disk_space() {
+            // The removed segment no longer counts as garbage, so its space must not stay in use
+            // until a later maintenance round.
+            self.wait_for_file_reclamation();
         }
         Ok(done)
     }
@@ -278,6 +281,7 @@ impl Compactor {
             let length = victim.segment.total_record_bytes();
             state.total = state.done + length;
             progress(state);
+            let _loan = self.borrow_disk_space();
             match survivors.compact(self, &victim, CompactionGoal::Full, &mut done) {
                 Err(error @ Error::DiskFull { .. }) => {
                     too_large.push(victim.segment.id);

@@ -74,7 +74,7 @@ pub use network::pipe::MessageStream;
 pub use network::probe::ProbeListener;
 pub use network::traffic::TrafficStats;
 pub use node::{Node, NodeConfig};
-pub use raft::admission::SpaceReservation;
+pub use raft::admission::{SpaceDecision, SpaceReservation};
 pub use raft::apply_gate::RecordsLock;
 pub use raft::group::key_watch::{KeyWatch, UnmodifiedWatchedKeys};
 pub use raft::group::{Group, ProposalPrecondition, ReadPolicy};

@@ -102,10 +102,8 @@ pub trait NodeStore: ShardData {
     }
 
     /// Asks compaction to make room for a write of `bytes`, without waiting for it.
-    fn request_room(&self, _claim: SpaceClaim, _bytes: u64) {}
-
-    /// Blocks while compaction makes room for a write of `bytes`, and returns whether it fits.
-    fn await_room(&self, _claim: SpaceClaim, _bytes: u64) -> bool {
+    /// Returns whether the write fits now or is expected to fit after compaction.
+    fn request_room(&self, _claim: SpaceClaim, _bytes: u64) -> bool {
         true
     }
 

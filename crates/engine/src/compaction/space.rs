@@ -1,14 +1,12 @@
 //! Compaction on a full or nearly full disk. Segments are rewritten even if they contain little
 //! garbage, until there is enough free space or nothing is left to reclaim.
 
-use std::time::Duration;
-
 use super::choose::SegmentSurvey;
 use super::{Compacted, CompactionGoal, Compactor};
 use crate::error::{Error, Result};
 use crate::keyspaces::blind;
 use crate::log::Segment;
-use crate::log::reserve::{DiskFullness, REQUEST_TIMEOUT, SpaceClaim};
+use crate::log::reserve::{CompactionLoan, DiskFullness, SpaceClaim};
 use crate::reclaim;
 use crate::replicated::ReplicatedLogsGuard;
 
@@ -21,8 +19,6 @@ const MIN_GARBAGE_WITH_ENTRIES: u64 = 4 << 10;
 /// Maximum number of times a write frees space and retries, in case a concurrent compaction keeps
 /// taking that space.
 const ATTEMPTS: u32 = 4;
-/// How often a write that is waiting for disk space checks the free space again.
-const ROOM_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The outcome of an attempt to free disk space by compaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,34 +99,9 @@ impl Compactor {
         }
     }
 
-    /// Returns whether compaction is running, or another maintenance task that cannot run
-    /// concurrently with compaction.
-    fn is_running(&self) -> bool {
-        self.maintenance.try_lock().is_none()
-    }
-
-    /// Blocks until the maintenance thread has freed enough disk space for a write of `bytes`.
-    /// Gives up if there is nothing left to reclaim or the wait times out.
-    pub fn wait_for_disk_space(&self, claim: SpaceClaim, bytes: u64) {
-        let reserve = &self.segments.reserve;
-        let deadline = self.segments.disk.monotonic() + REQUEST_TIMEOUT;
-        // The number of polls is limited as well, because the clock of a simulated disk may stand
-        // still.
-        for _ in 0..REQUEST_TIMEOUT.as_millis() / ROOM_POLL_INTERVAL.as_millis() {
-            reserve.set_quotas(self.segments.shares(0));
-            // A running compaction holds space for its copies even if there is little garbage.
-            let may_free = reserve.is_worth_compacting() || self.is_running();
-            let is_needed = reserve.measure_available_space().needs_compaction(claim, bytes);
-            let has_expired = self.segments.disk.monotonic() >= deadline;
-            if !may_free || !is_needed || has_expired || self.signals.is_stopping() {
-                return;
-            }
-            if reserve.fullness() != DiskFullness::Backlogged {
-                reserve.request_space(claim, bytes);
-                self.signals.wake_maintenance();
-            }
-            std::thread::sleep(ROOM_POLL_INTERVAL);
-        }
+    /// Announces the rewrite of a segment, so that its copies are not mistaken for live data.
+    pub(super) fn borrow_disk_space(&self) -> CompactionLoan<'_> {
+        self.segments.reserve.lend_to_compaction(self.segments.shares(0))
     }
 
     /// Compacts the log until `write` succeeds, or until there is nothing left to free.
@@ -289,12 +260,14 @@ impl Compactor {
             else {
                 break;
             };
+            let loan = self.borrow_disk_space();
             match survivors.compact(self, &victim, effort, &mut Compacted::default()) {
                 Err(Error::DiskFull { .. }) => too_large.push(victim.segment.id),
                 compacted => compacted?,
             }
             drop((survey, victim, survivors));
             let is_freed = self.wait_for_file_reclamation();
+            drop(loan);
             if is_done() {
                 return Ok(ReclaimOutcome::Enough);
             }

@@ -14,6 +14,11 @@
 //! reserve) and on the *garbage* that compaction can reclaim. No allowance is carried over between
 //! writes.
 //!
+//! Some space is *unsettled*: it is neither spare nor counted as garbage, but may soon be. This is
+//! true of the copies that a running compaction has made, of a removed segment that is still open,
+//! and of a replicated entry that has not yet superseded the records that it overwrites. No write
+//! is accepted because of such space, but a write that needs it waits instead of being rejected.
+//!
 //! # Invariants
 //! - The file contains no data. After a crash, it may be missing, shorter or longer.
 //! - A write that grows the store is accepted only while the reserve is complete, and an update
@@ -59,9 +64,8 @@ const MAX_MARGIN: u64 = 1 << 30;
 /// Maximum size of the reserve file in bytes.
 const CAPACITY: u64 = 1 << 30;
 /// How long a [request for disk space](DiskReserve::request_space) stays in effect. Without a limit,
-/// garbage that compaction cannot reclaim would block all writers indefinitely. The limit is short
-/// enough that the server's watchdog does not report a waiting thread as stalled.
-pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+/// garbage that compaction cannot reclaim would block all writers indefinitely.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How full the disk of a store is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -114,6 +118,8 @@ pub struct ReserveQuotas {
     margin: u64,
     /// Bytes of the log that compaction can free.
     garbage: u64,
+    /// Bytes that may become spare space or garbage once the work in progress has finished.
+    unsettled: u64,
 }
 
 impl ReserveQuotas {
@@ -131,7 +137,18 @@ impl ReserveQuotas {
             manifest: 4 * BLOCK + 32 * segments,
             margin: part(32).min(MAX_MARGIN),
             garbage,
+            unsettled: 0,
         }
+    }
+
+    /// Adds `bytes` that may become spare space or garbage once the work in progress has finished.
+    pub fn with_unsettled_bytes(self, bytes: u64) -> ReserveQuotas {
+        ReserveQuotas { unsettled: self.unsettled.saturating_add(bytes), ..self }
+    }
+
+    /// Returns the quotas under the assumption that all unsettled space can be reclaimed.
+    fn best_case(self) -> ReserveQuotas {
+        ReserveQuotas { garbage: self.garbage.saturating_add(self.unsettled), unsettled: 0, ..self }
     }
 
     /// Returns the total size of the reserve in bytes, rounded up so that it rarely changes as the
@@ -173,7 +190,7 @@ impl ReserveQuotas {
     /// Returns the fullness level of a disk on which the store can no longer grow.
     fn shortage(&self, spare: u64) -> DiskFullness {
         let room = self.room(SpaceClaim::Update, spare);
-        if room < self.updates / 2 && self.is_worth_compacting(spare) {
+        if room < self.updates / 2 && self.best_case().is_worth_compacting(spare) {
             DiskFullness::Backlogged
         } else if room == 0 {
             DiskFullness::Exhausted
@@ -211,8 +228,11 @@ impl AvailableSpace {
 
     /// Returns whether a write of `bytes` does not fit on the disk now, but is expected to fit
     /// after compaction.
-    pub(crate) fn needs_compaction(&self, claim: SpaceClaim, bytes: u64) -> bool {
-        self.now(claim) < bytes && bytes <= self.available_after_compaction(claim)
+    fn needs_compaction(&self, claim: SpaceClaim, bytes: u64) -> bool {
+        let best_case = AvailableSpace { shares: self.shares.best_case(), ..*self };
+        self.now(claim) < bytes
+            && bytes <= best_case.available_after_compaction(claim)
+            && best_case.shares.is_worth_compacting(self.spare)
     }
 }
 
@@ -246,9 +266,33 @@ struct State {
     file: Option<Arc<dyn DiskFile>>,
     shares: ReserveQuotas,
     releases_for_compaction: u64,
+    /// The number of [`CompactionLoan`]s that exist.
+    loans: u32,
+    /// The sum of spare space and garbage before the current loans, or 0 if there are none.
+    recoverable_before_loans: u64,
+}
+
+/// A guard under which the disk space that disappears is attributed to compaction, and is therefore
+/// expected to return.
+#[derive(Debug)]
+pub struct CompactionLoan<'a>(&'a DiskReserve);
+
+impl Drop for CompactionLoan<'_> {
+    fn drop(&mut self) {
+        let mut state = self.0.state();
+        state.loans -= 1;
+        if state.loans == 0 {
+            state.recoverable_before_loans = 0;
+        }
+    }
 }
 
 impl State {
+    /// Returns the sum of spare space and garbage on a disk with `free` bytes.
+    fn recoverable(&self, free: u64) -> u64 {
+        free.saturating_add(self.held() + self.shares.garbage)
+    }
+
     fn held(&self) -> u64 {
         self.file.as_ref().map_or(0, |file| file.length())
     }
@@ -397,6 +441,17 @@ impl DiskReserve {
         }
     }
 
+    /// Marks the start of a segment's rewrite, given the current quotas. The caller keeps the guard
+    /// until the space of the old segment has been released.
+    pub fn lend_to_compaction(&self, shares: ReserveQuotas) -> CompactionLoan<'_> {
+        let mut state = self.state();
+        state.shares = shares;
+        state.loans += 1;
+        state.recoverable_before_loans =
+            state.recoverable_before_loans.max(state.recoverable(self.free()));
+        CompactionLoan(self)
+    }
+
     /// Returns how many times reserved space has been released for compaction.
     pub fn compaction_release_count(&self) -> u64 {
         self.state().releases_for_compaction
@@ -427,9 +482,10 @@ impl DiskReserve {
     /// Queries the file system and returns how full the disk is.
     pub fn refresh_fullness(&self) -> DiskFullness {
         let state = self.state();
-        let shares = state.shares;
         let held = state.held();
         let free = self.free();
+        let lent = state.recoverable_before_loans.saturating_sub(state.recoverable(free));
+        let shares = state.shares.with_unsettled_bytes(lent);
         drop(state);
         let margin = shares.margin;
         let refused = self.refused.load(Ordering::Relaxed);
@@ -445,7 +501,6 @@ impl DiskReserve {
         last_check.room = Some(room);
         last_check.unmet_request = last_check.unmet_request.filter(|request| {
             room.needs_compaction(request.claim, request.bytes)
-                && shares.is_worth_compacting(room.spare)
                 && self.disk.monotonic() < request.until
         });
         let is_ample = fullness == DiskFullness::Ample && last_check.unmet_request.is_none();
@@ -479,10 +534,17 @@ impl DiskReserve {
     /// Makes [`fullness`](DiskReserve::fullness) return [`DiskFullness::Backlogged`] until a write
     /// of `bytes` fits, so that compaction runs and other writers wait. This replaces any earlier
     /// request, and has no effect if compaction cannot make enough room.
-    pub fn request_space(&self, claim: SpaceClaim, bytes: u64) {
+    ///
+    /// Returns whether the write fits now or is expected to fit after compaction.
+    pub fn request_space(&self, claim: SpaceClaim, bytes: u64) -> bool {
+        let room = self.measure_available_space();
+        if !room.needs_compaction(claim, bytes) {
+            return bytes <= room.now(claim);
+        }
         let until = self.disk.monotonic() + REQUEST_TIMEOUT;
         self.last_check().unmet_request = Some(RoomRequest { claim, bytes, until });
         self.refresh_fullness();
+        true
     }
 
     /// Returns the current size of the reserve file in bytes.
@@ -516,6 +578,34 @@ enum Missing {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::disk::sim::SimDisk;
+    use crate::options::{Maintenance, Options};
+    use crate::store::KvStore;
+
+    #[test]
+    fn writes_wait_for_unsettled_space_but_not_for_live_data() {
+        let disk = SimDisk::new();
+        let options = Options::tiny_for_tests().maintenance(Maintenance::Manual);
+        let store = KvStore::open_with("/store", options.disk(Arc::new(disk.clone()))).unwrap();
+        store.set("key", "value").unwrap();
+        disk.fill();
+        let segments = &store.contents().segments;
+        let reserve = &segments.reserve;
+        let outlook = || {
+            (reserve.refresh_fullness(), reserve.request_space(SpaceClaim::Update, MIN_SHARE / 2))
+        };
+
+        let loan = reserve.lend_to_compaction(segments.shares(0));
+        reserve.release(SpaceClaim::Compaction, CAPACITY);
+        disk.fill();
+        assert_eq!(outlook(), (DiskFullness::Backlogged, true));
+
+        drop(loan);
+        assert_eq!(outlook(), (DiskFullness::Exhausted, false));
+
+        reserve.set_quotas(segments.shares(0).with_unsettled_bytes(3 * MIN_SHARE));
+        assert_eq!(outlook(), (DiskFullness::Backlogged, true));
+    }
 
     #[test]
     fn removes_of_any_size_never_lower_the_space_that_is_kept_for_compaction() {

@@ -286,6 +286,13 @@ impl KvStore {
         let core = self.core();
         let segments = &core.contents.segments;
         if core.options.maintenance == Maintenance::Background {
+            let fullness = segments.reserve.fullness();
+            if fullness != DiskFullness::Exhausted {
+                return fullness;
+            }
+            // Count the garbage again before updates are rejected, because the last count was taken
+            // before the write that used up the space.
+            segments.reserve.set_quotas(segments.shares(0));
             return segments.reserve.fullness();
         }
         // Without a maintenance thread, the reserve must be restored here, and waiting would not
@@ -307,25 +314,20 @@ impl KvStore {
         self.contents().segments.reserve.cached_available_space()
     }
 
-    /// Asks compaction to free enough disk space for a write of `bytes`, and returns immediately.
+    /// Asks compaction to free enough disk space for a write of `bytes`, without waiting for it.
+    /// Returns whether the write fits now or is expected to fit after compaction.
     ///
     /// The store reports [`DiskFullness::Backlogged`] until the write fits, for at most two
     /// seconds. The call has no effect if there is too little garbage or no maintenance thread.
-    pub fn request_space(&self, claim: SpaceClaim, bytes: u64) {
-        if self.core().options.maintenance == Maintenance::Background {
-            self.contents().segments.reserve.request_space(claim, bytes);
-            self.wake_compaction();
+    pub fn request_space(&self, claim: SpaceClaim, bytes: u64) -> bool {
+        let segments = &self.contents().segments;
+        if self.core().options.maintenance != Maintenance::Background {
+            return bytes <= segments.reserve.measure_available_space().now(claim);
         }
-    }
-
-    /// [Asks compaction to free disk space](KvStore::request_space) for a write of `bytes`, blocks
-    /// until it succeeds or gives up, and returns whether the write fits. The caller must not hold
-    /// a `Reader`, because compaction waits for readers.
-    pub fn wait_for_space(&self, claim: SpaceClaim, bytes: u64) -> bool {
-        if self.core().options.maintenance == Maintenance::Background {
-            self.core().compactor.wait_for_disk_space(claim, bytes);
-        }
-        bytes <= self.contents().segments.reserve.measure_available_space().now(claim)
+        segments.reserve.set_quotas(segments.shares(0));
+        let will_fit = segments.reserve.request_space(claim, bytes);
+        self.wake_compaction();
+        will_fit
     }
 
     /// Returns whether there is enough disk space for removals and replicated log entries.

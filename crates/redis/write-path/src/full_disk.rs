@@ -2,7 +2,7 @@
 //!
 //! The store reserves some disk space, and each batch has a [`SpaceClaim`](aryavarth::SpaceClaim)
 //! on that reserve, which is the weakest claim among its commands. On a full disk, a queue changes
-//! its behavior in three ways:
+//! its behavior in four ways:
 //!
 //! - Each command gets its own batch. Otherwise, a rejected `SET` would also fail another client's
 //!   `LPOP`, and many small removals could together exceed the reserve.
@@ -10,13 +10,17 @@
 //!   disks only after appending an entry.
 //! - No command is accepted while garbage occupies the reserve. This lets the batches in flight
 //!   complete, so that compaction can rewrite their segments.
+//! - A replicated log may *defer* a batch that fits only after compaction. The queue keeps that
+//!   batch as if it were in flight, and accepts no commands until the log has taken it. No thread
+//!   blocks and the queue stays unlocked, so reads continue.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::DiskFullness;
 use aryavarth_base::clock;
 
-use super::QueueState;
+use super::{BatchError, ChainState, ProposalStatus, ProposedBatch, QueueState};
 
 /// Maximum time that writes wait for compaction to restore the disk reserve.
 const MAX_COMPACTION_WAIT: Duration = Duration::from_secs(10);
@@ -32,9 +36,64 @@ pub(crate) struct DiskState {
     of_open_batch: Option<DiskFullness>,
     /// Monotonic timestamp at which writes started waiting for compaction.
     backlogged_since: Option<Duration>,
+    /// Monotonic timestamp until which batches are rejected instead of deferred, because the last
+    /// wait timed out. A client that keeps retrying could otherwise block all other writes.
+    no_deferral_until: Duration,
 }
 
 impl QueueState {
+    #[inline]
+    fn has_deferred_batches(&self) -> bool {
+        self.in_flight.back().is_some_and(|batch| batch.is_deferred)
+    }
+
+    /// Proposes a new batch to the log, or defers it if it would overtake a deferred batch.
+    pub(super) fn offer_to_log(
+        &self,
+        proposed: &Arc<ProposedBatch>,
+    ) -> Result<ProposalStatus, BatchError> {
+        if self.has_deferred_batches() {
+            return Ok(ProposalStatus::Deferred);
+        }
+        match self.log.propose(proposed)? {
+            ProposalStatus::Deferred if clock::monotonic_now() < self.disk.no_deferral_until => {
+                Err(BatchError::DiskFull)
+            }
+            status => Ok(status),
+        }
+    }
+
+    /// Proposes the deferred batches again. If one of them is rejected or has waited too long, the
+    /// later ones fail with it, because they may depend on its effects.
+    pub(super) fn retry_deferred_batches_at(&mut self, now: Duration) {
+        let Err(error) = self.propose_deferred_batches(now) else { return };
+        self.chain_state = ChainState::Broken;
+        while let Some(batch) = self.in_flight.iter_mut().find(|batch| batch.is_deferred) {
+            batch.is_deferred = false;
+            let proposed = Arc::clone(&batch.proposed);
+            self.invalidate_batch_readers(&proposed.batch);
+            self.reject_batch(proposed.number, error.clone());
+        }
+    }
+
+    fn propose_deferred_batches(&mut self, now: Duration) -> Result<(), BatchError> {
+        for batch in self.in_flight.iter_mut().filter(|batch| batch.is_deferred) {
+            if self.chain_state == ChainState::Broken {
+                return Err(BatchError::NotLed);
+            }
+            match self.log.propose(&batch.proposed)? {
+                ProposalStatus::InFlight => batch.is_deferred = false,
+                ProposalStatus::Deferred if now < batch.proposed_at + MAX_COMPACTION_WAIT => break,
+                ProposalStatus::Deferred => {
+                    self.disk.no_deferral_until = now + MAX_COMPACTION_WAIT;
+                    return Err(BatchError::DiskFull);
+                }
+                ProposalStatus::Committed => unreachable!("a log that defers commits later"),
+            }
+        }
+        Ok(())
+    }
+
     /// Returns how full the log's disk is. If writes have waited too long for compaction, it may be
     /// unable to free anything, and the remaining reserved space is kept for removals.
     fn check_disk(&mut self) -> DiskFullness {
@@ -51,12 +110,15 @@ impl QueueState {
     /// Returns whether bulk work that proposes its own batches must wait for compaction to catch
     /// up.
     pub fn must_wait_for_compaction(&mut self) -> bool {
-        self.check_disk() == DiskFullness::Backlogged
+        self.has_deferred_batches() || self.check_disk() == DiskFullness::Backlogged
     }
 
     /// Returns whether the next command must wait because the disk is full.
     #[inline]
     pub(super) fn must_wait_for_disk_space(&mut self) -> bool {
+        if self.has_deferred_batches() {
+            return true;
+        }
         // Background work may have started the open batch without checking the disk.
         let needs_check = matches!(self.disk.of_open_batch, None | Some(DiskFullness::Backlogged));
         if self.open.batch.is_empty() || needs_check {
@@ -82,5 +144,80 @@ impl QueueState {
     /// Returns the state of the disk that applies to the open batch, which is being proposed.
     pub(super) fn take_disk_state(&mut self) -> DiskFullness {
         self.disk.of_open_batch.take().unwrap_or_else(|| self.check_disk())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use aryavarth::{KeyspaceNumber, Term, WriteEffect};
+    use parking_lot::Mutex;
+
+    use super::*;
+    use crate::{BatchNumber, Log, QueueId, TermReadiness, WriteQueue};
+
+    /// A log that defers batches once it has accepted as many as it has room for.
+    #[derive(Default)]
+    struct SmallLog {
+        capacity: Mutex<usize>,
+        accepted: Mutex<Vec<u64>>,
+        skipped: Mutex<Vec<u64>>,
+    }
+
+    impl Log for SmallLog {
+        fn propose(&self, batch: &Arc<ProposedBatch>) -> Result<ProposalStatus, BatchError> {
+            let mut accepted = self.accepted.lock();
+            if accepted.len() == *self.capacity.lock() {
+                return Ok(ProposalStatus::Deferred);
+            }
+            accepted.push(batch.number.0);
+            Ok(ProposalStatus::InFlight)
+        }
+
+        fn complete_after(&self, number: BatchNumber) {
+            self.skipped.lock().push(number.0);
+        }
+    }
+
+    fn queue_with_deferred_batch() -> (WriteQueue, Arc<SmallLog>) {
+        let log = Arc::new(SmallLog::default());
+        let queue = WriteQueue::new(QueueId::FIRST, Arc::<SmallLog>::clone(&log), Arc::default());
+        propose_removal(&queue).unwrap();
+        (queue, log)
+    }
+
+    fn propose_removal(queue: &WriteQueue) -> Result<(), BatchError> {
+        let mut state = queue.lock();
+        state.stage_write(KeyspaceNumber::DEFAULT, b"key", WriteEffect::Remove);
+        state.flush_for_large_command()
+    }
+
+    #[test]
+    fn deferred_batches_hold_back_commands_and_reach_the_log_in_order() {
+        let (queue, log) = queue_with_deferred_batch();
+        *log.capacity.lock() = 1;
+        propose_removal(&queue).unwrap();
+        queue.retry_deferred_batches();
+        assert!(queue.lock().must_wait_for_disk_space());
+        *log.capacity.lock() = 2;
+        queue.retry_deferred_batches();
+        assert_eq!(*log.accepted.lock(), [1, 2]);
+        assert!(!queue.lock().must_wait_for_disk_space());
+    }
+
+    #[test]
+    fn a_batch_that_waits_in_vain_fails_with_its_successors_and_its_retry_does_not_wait() {
+        let (queue, log) = queue_with_deferred_batch();
+        propose_removal(&queue).unwrap();
+        queue.lock().retry_deferred_batches_at(clock::monotonic_now() + MAX_COMPACTION_WAIT);
+        assert_eq!(*log.skipped.lock(), [1, 2]);
+        assert_eq!(queue.lock().begin_term(Term(0)), TermReadiness::Pending);
+        queue.on_batches_completed(BatchNumber(2));
+        for number in [1, 2].map(BatchNumber) {
+            assert_eq!(queue.batch_outcomes().batch_error(number), Some(BatchError::DiskFull));
+        }
+        assert_eq!(queue.lock().begin_term(Term(0)), TermReadiness::Ready);
+        assert_eq!(propose_removal(&queue), Err(BatchError::DiskFull));
+        *log.capacity.lock() = 1;
+        assert_eq!(propose_removal(&queue), Ok(()));
     }
 }

@@ -208,7 +208,7 @@ struct OpenBatch {
     described: usize,
 }
 
-/// A batch that the log has accepted but not yet completed.
+/// A batch that the log has accepted or deferred, but not yet completed.
 struct InFlight {
     proposed: Arc<ProposedBatch>,
     overlay: Overlay,
@@ -217,6 +217,9 @@ struct InFlight {
     operations: usize,
     /// Monotonic timestamp at which the batch was proposed.
     proposed_at: Duration,
+    /// Whether the batch has yet to be accepted by the log. If so, all later batches are deferred
+    /// too.
+    is_deferred: bool,
 }
 
 /// A condition under which writes are rejected without being attempted.
@@ -341,6 +344,11 @@ impl WriteQueue {
     /// Proposes the open batch if it is due.
     pub fn flush(&self) {
         self.lock().flush();
+    }
+
+    /// Offers the batches that are waiting for disk space to the log again, in order.
+    pub fn retry_deferred_batches(&self) {
+        self.lock().retry_deferred_batches_at(clock::monotonic_now());
     }
 
     /// Records that the log has completed all batches up to `number` and that the store contains

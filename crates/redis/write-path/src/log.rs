@@ -29,6 +29,10 @@ pub enum ProposalStatus {
     /// [`WriteQueue::on_batches_completed`](super::WriteQueue::on_batches_completed) or
     /// [`WriteQueue::fail_in_flight_batches`](super::WriteQueue::fail_in_flight_batches).
     InFlight,
+    /// The log has not taken the batch, because it is waiting for disk space. It will soon call
+    /// [`WriteQueue::retry_deferred_batches`](super::WriteQueue::retry_deferred_batches). A log
+    /// that defers batches must never return [`Committed`](ProposalStatus::Committed).
+    Deferred,
 }
 
 /// Whether a log tolerates gaps in the batch numbers that it receives.

@@ -191,13 +191,13 @@ impl QueueState {
         let wrap =
             |batch| Arc::new(ProposedBatch { number, batch: Arc::new(batch), chain, fullness });
         let mut proposed = wrap(batch);
-        let mut accepted = self.log.propose(&proposed);
+        let mut accepted = self.offer_to_log(&proposed);
         if accepted == Err(BatchError::DiskFull)
             && has_records
             && let Some(own) = without_records(&proposed.batch, operations, shard, claim)
         {
             proposed = wrap(own);
-            accepted = self.log.propose(&proposed);
+            accepted = self.offer_to_log(&proposed);
             if accepted.is_ok() {
                 log_group!(WARN, shard, "change stream interrupted: disk full");
             }
@@ -216,11 +216,13 @@ impl QueueState {
                 self.elements.remove_completed_batch(&proposed.batch, number);
                 self.recycle_batch_buffers(proposed, overlay);
             }
-            Ok(ProposalStatus::InFlight) => {
+            Ok(status @ (ProposalStatus::InFlight | ProposalStatus::Deferred)) => {
                 self.trouble = WriteFault::None;
                 let proposed_at = clock::monotonic_now();
                 self.bytes_in_flight += proposed.batch.bytes();
-                let flying = InFlight { proposed, overlay, notes, operations, proposed_at };
+                let is_deferred = status == ProposalStatus::Deferred;
+                let flying =
+                    InFlight { proposed, overlay, notes, operations, proposed_at, is_deferred };
                 self.in_flight.push_back(flying);
             }
             Err(error) => {

@@ -163,12 +163,8 @@ impl NodeStore for InstrumentedStore {
         self.store.room()
     }
 
-    fn request_room(&self, claim: SpaceClaim, bytes: u64) {
-        self.store.request_room(claim, bytes);
-    }
-
-    fn await_room(&self, claim: SpaceClaim, bytes: u64) -> bool {
-        self.store.await_room(claim, bytes)
+    fn request_room(&self, claim: SpaceClaim, bytes: u64) -> bool {
+        self.store.request_room(claim, bytes)
     }
 
     fn failure(&self) -> Option<Error> {

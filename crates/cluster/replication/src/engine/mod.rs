@@ -330,12 +330,8 @@ impl NodeStore for EngineStore {
         self.store.available_space()
     }
 
-    fn request_room(&self, claim: SpaceClaim, bytes: u64) {
-        self.store.request_space(claim, bytes);
-    }
-
-    fn await_room(&self, claim: SpaceClaim, bytes: u64) -> bool {
-        self.store.wait_for_space(claim, bytes)
+    fn request_room(&self, claim: SpaceClaim, bytes: u64) -> bool {
+        self.store.request_space(claim, bytes)
     }
 
     fn failure(&self) -> Option<Error> {

@@ -5,17 +5,19 @@
 //! committed and purged, and those writes are queued behind the append. Space is therefore checked
 //! before the core sees an entry.
 //!
-//! - A leader proposes a batch only if a majority will have room for it after compaction, and waits
-//!   until its own disk has that room. See [`Group::reserve_space`](crate::Group::reserve_space).
+//! - A leader proposes a batch only if its own disk has room for it, and a majority will have room
+//!   after compaction. Until then, the batch stays with the caller of
+//!   [`Group::reserve_space`](crate::Group::reserve_space).
 //! - A follower discards a request whose entries do not fit yet, answers that they are deferred,
 //!   and asks compaction for the room. The leader sends them again after each heartbeat. In the
-//!   meantime the follower continues to commit, purge and compact.
+//!   meantime the follower continues to commit, purge and compact, and the leader
+//!   [reports](crate::MemberStatus::is_deferring) that it is not a current copy.
 //!
-//! If live data alone fills the disk, or the room is still missing after [`MAX_DEFERRAL`], the
-//! follower accepts the entries. The failed
-//! append then stops the replica, which reports the full disk to the operator.
+//! If the room is still missing after [`MAX_DEFERRAL`], the follower accepts the entries. The
+//! failed append then stops the replica, which reports the full disk to the operator.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use aryavarth::{SpaceClaim, WriteBatch};
@@ -28,11 +30,8 @@ use crate::store::NodeStore;
 
 /// Maximum time for which a follower refuses entries while it waits for compaction.
 const MAX_DEFERRAL: Duration = Duration::from_secs(10);
-/// If a leader waits this long for disk space without getting any, it rejects batches that do not
-/// fit without waiting, for the same length of time.
-const FUTILE_WAIT: Duration = Duration::from_millis(500);
 /// The number of bytes of pending entries that fit into even the smallest disk space reserve. Up to
-/// this total, writes are accepted or rejected based only on
+/// this total, a leader judges the disks of its followers only by their
 /// [`DiskFullness`](aryavarth::DiskFullness).
 pub(crate) const SMALL_ENTRIES_MAX_BYTES: u64 = 32 << 10;
 /// Approximate size of a record's header, deadline and padding, in bytes.
@@ -47,23 +46,27 @@ pub(crate) fn stored_size(batch: &WriteBatch) -> u64 {
     ENTRY_OVERHEAD + batch.bytes() + batch.len() as u64 * RECORD_OVERHEAD
 }
 
-/// Returns the extra disk space that a leader requires before it accepts `bytes` of entries. This
-/// margin covers errors in the followers' estimated free space and any small entries that are
-/// proposed next.
-pub(crate) fn disk_space_margin(bytes: u64) -> u64 {
-    bytes / 4
+/// Returns the disk space that a leader requires before it accepts `bytes` of entries. It includes
+/// a margin for a new segment and for errors in the followers' estimates of their free space.
+pub(crate) fn required_space(bytes: u64) -> u64 {
+    bytes + (bytes / 4).max(SEGMENT_OVERHEAD)
 }
 
 /// The total size of log entries that this node's replicas have accepted but may not have written
 /// yet. Measurements of free disk space do not account for these bytes.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct PendingBytes(Arc<Mutex<Totals>>);
+pub(crate) struct PendingBytes(Arc<AtomicU64>);
 
-#[derive(Clone, Copy, Debug, Default)]
-struct Totals {
-    all: u64,
-    /// The number of pending bytes that belong to proposals larger than [`SMALL_ENTRIES_MAX_BYTES`].
-    large: u64,
+/// A leader's decision on whether the disks have room for a batch.
+#[derive(Debug)]
+pub enum SpaceDecision {
+    /// The batch may be proposed. Keep the reservation until the proposal succeeds or fails.
+    Reserved(SpaceReservation),
+    /// The batch is expected to fit once compaction or the pending entries have finished, so the
+    /// caller should ask again shortly.
+    Deferred,
+    /// The batch must be rejected.
+    Rejected,
 }
 
 /// Disk space that is set aside for entries until they are stored. Dropping this releases it.
@@ -71,14 +74,11 @@ struct Totals {
 pub struct SpaceReservation {
     pending: PendingBytes,
     bytes: u64,
-    large: u64,
 }
 
 impl Drop for SpaceReservation {
     fn drop(&mut self) {
-        let mut totals = self.pending.0.lock();
-        totals.all -= self.bytes;
-        totals.large -= self.large;
+        self.pending.0.fetch_sub(self.bytes, Ordering::AcqRel);
     }
 }
 
@@ -88,62 +88,18 @@ pub(crate) struct DiskSpaceAdmission {
     /// When this follower first and most recently deferred entries since it ran short of disk
     /// space.
     deferrals: Mutex<Option<(BootInstant, BootInstant)>>,
-    /// The time until which this leader immediately rejects batches that do not fit on disk,
-    /// instead of waiting for compaction.
-    no_wait_until: Mutex<Option<BootInstant>>,
 }
 
 impl DiskSpaceAdmission {
     pub fn new(pending: &PendingBytes) -> DiskSpaceAdmission {
-        DiskSpaceAdmission {
-            pending: pending.clone(),
-            deferrals: Mutex::new(None),
-            no_wait_until: Mutex::new(None),
-        }
+        DiskSpaceAdmission { pending: pending.clone(), deferrals: Mutex::new(None) }
     }
 
-    fn reserve(&self, bytes: u64, large: u64) -> (SpaceReservation, Totals) {
-        let mut totals = self.pending.0.lock();
-        totals.all += bytes;
-        totals.large += large;
-        (SpaceReservation { pending: self.pending.clone(), bytes, large }, *totals)
-    }
-
-    /// Reserves `bytes` of disk space for a proposal. Returns the reservation and the total number
-    /// of pending bytes that must fit on the disks.
-    ///
-    /// A pending entry that has already reached a disk is counted twice there. To keep this from
-    /// rejecting small writes, large pending proposals are left out of the total as long as the
-    /// small writes fit within the large ones' [`disk_space_margin`].
-    pub fn reserve_proposal_space(&self, bytes: u64) -> (SpaceReservation, u64) {
-        let is_large = bytes > SMALL_ENTRIES_MAX_BYTES;
-        let (reservation, totals) = self.reserve(bytes, if is_large { bytes } else { 0 });
-        let others = totals.all - totals.large;
-        let fits_margin = !is_large && others <= disk_space_margin(totals.large);
-        (reservation, if fits_margin { others } else { totals.all })
-    }
-
-    /// Blocks while compaction frees disk space for a proposal, and returns whether the proposal
-    /// now fits.
-    ///
-    /// After a long unsuccessful wait, the next call does not wait. The caller may retry with a
-    /// smaller batch, and two long waits in a row would be reported as a stall.
-    pub fn wait_for_disk_space(
-        &self,
-        store: &dyn NodeStore,
-        claim: SpaceClaim,
-        bytes: u64,
-    ) -> bool {
-        let began = BootInstant::now();
-        if self.no_wait_until.lock().is_some_and(|until| began < until) {
-            return false;
-        }
-        let fits = store.await_room(claim, bytes);
-        let ended = BootInstant::now();
-        if !fits && ended >= began + FUTILE_WAIT {
-            *self.no_wait_until.lock() = Some(ended + FUTILE_WAIT);
-        }
-        fits
+    /// Reserves `bytes` of disk space. Returns the reservation and the total number of pending
+    /// bytes, some of which may already be on the disk.
+    pub fn reserve(&self, bytes: u64) -> (SpaceReservation, u64) {
+        let total = self.pending.0.fetch_add(bytes, Ordering::AcqRel) + bytes;
+        (SpaceReservation { pending: self.pending.clone(), bytes }, total)
     }
 
     /// Reserves space for entries from a leader, or returns `None` if the follower must refuse
@@ -157,16 +113,12 @@ impl DiskSpaceAdmission {
             Payload::Data(batch) => stored_size(batch),
             Payload::NoOp | Payload::Members(_) => 0,
         };
-        let (reservation, totals) = self.reserve(entries.iter().map(size).sum(), 0);
+        let (reservation, total) = self.reserve(entries.iter().map(size).sum());
         if reservation.bytes == 0 {
             return Some(reservation);
         }
-        let needed = totals.all + SEGMENT_OVERHEAD;
-        let room = store.room();
-        // If the disk will still be full after compaction, deferring would only hide that, and
-        // placement would count this replica as a sound copy.
-        let is_futile = room.available_after_compaction(SpaceClaim::Growth) == 0;
-        if needed <= room.now(SpaceClaim::Remove) || is_futile {
+        let needed = total + SEGMENT_OVERHEAD;
+        if needed <= store.room().now(SpaceClaim::Remove) {
             *self.deferrals.lock() = None;
             return Some(reservation);
         }
@@ -189,18 +141,6 @@ impl DiskSpaceAdmission {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn small_proposals_ignore_a_large_one_until_they_exceed_its_margin() {
-        let admission = DiskSpaceAdmission::new(&PendingBytes::default());
-        let large = admission.reserve_proposal_space(100_000);
-        let small = admission.reserve_proposal_space(20_000);
-        assert_eq!((large.1, small.1), (100_000, 20_000));
-        assert_eq!(admission.reserve_proposal_space(10_000).1, 130_000);
-        assert_eq!(admission.reserve_proposal_space(100_000).1, 220_000);
-        drop((large, small));
-        assert_eq!(admission.reserve_proposal_space(1).1, 1);
-    }
 
     #[test]
     fn each_shortage_gets_the_full_time_for_compaction() {

@@ -62,6 +62,8 @@ pub(crate) struct FollowerFeedback {
     /// The size of the entries in the acknowledged request, in bytes.
     pub bytes: u64,
     pub stopping: bool,
+    /// Whether the follower discarded the request's entries for lack of disk space.
+    pub has_deferred: bool,
 }
 
 /// Measures the throughput at which a follower receives and stores entries.
@@ -83,6 +85,8 @@ pub(crate) struct ReplicationLag {
     intakes: BTreeMap<NodeId, ThroughputMeter>,
     /// The followers that are about to shut down, with the time at which each last announced it.
     stopping: BTreeMap<NodeId, BootInstant>,
+    /// The end of the leader's log at the time when each follower last deferred entries.
+    deferred_at: BTreeMap<NodeId, Option<EntryId>>,
     own_stop: bool,
 }
 
@@ -125,6 +129,10 @@ impl ReplicationLag {
         self.measure_intake(from, feedback.bytes, timing.scale(SATURATION), now);
         let members = raft.members().addresses();
         let goal = raft.last_committed();
+        if feedback.has_deferred {
+            self.deferred_at.insert(from, raft.log().last());
+        }
+        self.deferred_at.retain(|node, _| members.contains_key(node));
         self.intakes.retain(|node, _| members.contains_key(node));
         let lacks = |node: &NodeId| *node != raft.node() && raft.last_matched_entry(*node) < goal;
         self.backlogs.retain(|node, _| members.contains_key(node));
@@ -161,6 +169,13 @@ impl ReplicationLag {
     /// Returns whether any follower reported unapplied entries in its last response.
     pub fn has_backlog(&self) -> bool {
         self.backlogs.values().any(|backlog| !backlog.time.is_zero())
+    }
+
+    /// Returns whether follower `node` still lacks entries that this leader had when the follower
+    /// last ran out of disk space.
+    pub fn is_deferring(&self, raft: &Raft, node: NodeId) -> bool {
+        self.is_current(raft)
+            && self.deferred_at.get(&node).is_some_and(|end| raft.last_matched_entry(node) < *end)
     }
 
     fn is_current(&self, raft: &Raft) -> bool {

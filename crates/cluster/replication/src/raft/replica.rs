@@ -317,7 +317,12 @@ impl Replica {
                     wire::decode_disk_report(&received),
                 );
                 let backlog = received.backlog.map(wire::decode_backlog);
-                let feedback = FollowerFeedback { backlog, bytes, stopping: received.stopping };
+                let feedback = FollowerFeedback {
+                    backlog,
+                    bytes,
+                    stopping: received.stopping,
+                    has_deferred: answer == Response::Deferred,
+                };
                 state.delays.record_response(&state.raft, ticket.to, feedback, self.timing);
                 transfer_leadership_if_stalled(state, self, ticket.to, &received);
             }

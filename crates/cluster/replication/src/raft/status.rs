@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use crate::entry_log::{EntryId, EntryIndex, ShardId, Term};
 use crate::error::LeaderHint;
+use crate::raft::delays::ReplicationLag;
 use crate::raft::entry::Raft;
+use crate::raft::timing::Timing;
 use crate::runtime::BootInstant;
 use crate::security::identity::NodeId;
 use crate::snapshot::progress::SnapshotProgress;
@@ -51,6 +53,9 @@ pub struct MemberStatus {
     /// The time that the member needs to receive and apply all committed entries, if this lag is
     /// too large for it to replace another replica. Only set on the leader.
     pub behind: Option<Duration>,
+    /// Whether the member has deferred entries for lack of disk space and has not caught up since.
+    /// Only set on the leader.
+    pub is_deferring: bool,
     /// The progress of the snapshot being sent to the member, if any. Only set on the leader.
     pub snapshot: Option<SnapshotProgress>,
 }
@@ -102,7 +107,8 @@ pub(crate) fn leader(raft: &Raft) -> Option<LeaderHint> {
 pub(crate) fn member_statuses(
     raft: &Raft,
     snapshots: &[(NodeId, SnapshotProgress)],
-    behind: impl Fn(NodeId) -> Option<Duration>,
+    delays: &ReplicationLag,
+    timing: Timing,
 ) -> Vec<MemberStatus> {
     let now = BootInstant::now();
     let member = |(&node, address): (&NodeId, &String)| MemberStatus {
@@ -111,7 +117,8 @@ pub(crate) fn member_statuses(
         role: if raft.members().is_voter(node) { MemberRole::Voter } else { MemberRole::Learner },
         matched: raft.last_matched_entry(node).map(|matched| matched.index),
         silent_for: raft.unresponsive_since(node).map(|since| now - BootInstant::from(since)),
-        behind: behind(node),
+        behind: delays.follower_lag_if_over_limit(raft, node, timing),
+        is_deferring: delays.is_deferring(raft, node),
         snapshot: snapshots.iter().find(|(to, _)| *to == node).map(|(_, sending)| *sending),
     };
     raft.members().addresses().iter().map(member).collect()

@@ -134,11 +134,15 @@ impl Segments {
         let mut log = 0;
         let mut stale = 0;
         let mut tombstones: u64 = 0;
+        let mut unapplied = 0;
         for segment in registry.by_id.values() {
             let usage = segment.usage();
             log += segment.total_record_bytes();
             stale += usage.stale;
             tombstones += usage.tombstones;
+            if segment.has_retained_log_entries() {
+                unapplied += segment.end().saturating_sub(segment.applied_offset());
+            }
         }
         let garbage = stale + tombstones.saturating_sub(log / TOMBSTONE_TOLERANCE_DIVISOR);
         ReserveQuotas::of(
@@ -147,6 +151,7 @@ impl Segments {
             registry.by_id.len() as u64,
             self.typical_segment_size(),
         )
+        .with_unsettled_bytes(unapplied)
     }
 
     fn try_to_create(

@@ -11,7 +11,7 @@
 //! Only a few batches are in flight at a time. Later writes accumulate in the open batch, which is
 //! proposed when it is as large as the previous batch or when that batch completes. The busier a
 //! shard is, the more commands therefore share a log entry. The completion task also flushes queues
-//! that have waited long enough for more writes.
+//! that have waited long enough for more writes, and retries batches that wait for disk space.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use aryavarth::{DiskFullness, WriteBatch};
 use aryavarth_base::blocking::run_blocking_in_place;
 use aryavarth_base::clock;
 use aryavarth_node::LocalShards;
-use aryavarth_replication::ProposalPrecondition;
+use aryavarth_replication::{ProposalPrecondition, SpaceDecision};
 use aryavarth_topology::{Backpressure, CHANGES, Slot};
 use aryavarth_write_path::metrics::LogMetrics;
 use aryavarth_write_path::{
@@ -38,13 +38,16 @@ const TAKEN_AT_ONCE: usize = 1024;
 /// Maximum number of effects that are completed inline. Larger completions run as blocking work, so
 /// that the thread's other tasks can continue.
 const COMPLETED_INLINE: usize = 4096;
+/// Interval at which a batch that waits for disk space is proposed again.
+const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The outcome of one batch, as sent to the completion task.
 struct Completion {
     batch: BatchId,
     /// Number of effects in the batch.
     effects: usize,
-    outcome: Result<(), BatchError>,
+    /// The result, or `None` if the batch was deferred and must be proposed again.
+    outcome: Option<Result<(), BatchError>>,
 }
 
 /// Sends results to the [`CompletionTask`].
@@ -57,7 +60,12 @@ impl CompletionSender {
     /// Sends a batch's outcome to the completion task. If the task has exited, the outcome is
     /// dropped, because no reply is waiting for it.
     fn send(&self, batch: BatchId, effects: usize, outcome: Result<(), BatchError>) {
-        let _ = self.results.send(Completion { batch, effects, outcome });
+        let _ = self.results.send(Completion { batch, effects, outcome: Some(outcome) });
+    }
+
+    /// Asks the completion task to propose a deferred batch again after [`RETRY_INTERVAL`].
+    fn schedule_retry(&self, batch: BatchId) {
+        let _ = self.results.send(Completion { batch, effects: 0, outcome: None });
     }
 }
 
@@ -116,11 +124,18 @@ impl Log for RaftLog {
         }
         aryavarth::check_batch_fits_entry(&proposed.batch)?;
         let group = local.group().ok_or(BatchError::NotLed)?;
-        let reservation =
-            group.reserve_space(&proposed.batch, proposed.fullness).ok_or(BatchError::DiskFull)?;
+        let id = self.id(proposed.number);
+        let reservation = match group.reserve_space(&proposed.batch, proposed.fullness) {
+            SpaceDecision::Reserved(reservation) => reservation,
+            SpaceDecision::Rejected => return Err(BatchError::DiskFull),
+            SpaceDecision::Deferred if !group.is_leader() => return Err(BatchError::NotLed),
+            SpaceDecision::Deferred => {
+                self.completions.schedule_retry(id);
+                return Ok(ProposalStatus::Deferred);
+            }
+        };
         group.check_index_capacity(&proposed.batch)?;
         self.metrics.record_batch(&proposed.batch);
-        let id = self.id(proposed.number);
         let completions = self.completions.clone();
         let effects = proposed.batch.len();
         let done = move |outcome: Result<_, aryavarth_replication::Error>| {
@@ -170,6 +185,8 @@ struct PendingResults {
     early: BTreeMap<BatchNumber, Result<(), BatchError>>,
     /// Monotonic deadline at which the queue stops waiting for more writes and is flushed.
     gathers_until: Option<Duration>,
+    /// Monotonic timestamp at which the queue proposes its deferred batches again.
+    retry_at: Option<Duration>,
 }
 
 impl PendingResults {
@@ -199,12 +216,13 @@ impl CompletionTask {
     pub async fn run(mut self, write_queues: WriteQueues, wake: impl Fn() + Send) {
         let mut taken = Vec::new();
         loop {
-            let next = self.queues.values().filter_map(|pending| pending.gathers_until).min();
+            let timers = self.queues.values().flat_map(|it| [it.gathers_until, it.retry_at]);
+            let next = timers.flatten().min();
             let count = tokio::select! {
                 biased;
                 count = self.incoming.recv_many(&mut taken, TAKEN_AT_ONCE) => count,
                 () = sleep_until(next), if next.is_some() => {
-                    self.flush_gathered(&write_queues);
+                    self.propose_due_batches(&write_queues);
                     continue;
                 }
             };
@@ -227,8 +245,12 @@ impl CompletionTask {
                     next: BatchNumber::FIRST,
                     early: BTreeMap::new(),
                     gathers_until: None,
+                    retry_at: None,
                 });
-            pending.early.insert(batch.number, outcome);
+            match outcome {
+                Some(outcome) => _ = pending.early.insert(batch.number, outcome),
+                None => pending.retry_at = Some(clock::monotonic_now() + RETRY_INTERVAL),
+            }
         }
         for pending in self.queues.values_mut().filter(|pending| !pending.early.is_empty()) {
             let Some(last) = pending.advance(write_queues) else { continue };
@@ -236,10 +258,14 @@ impl CompletionTask {
         }
     }
 
-    /// Flushes the queues that have waited long enough for more writes.
-    fn flush_gathered(&mut self, write_queues: &WriteQueues) {
+    /// Retries deferred batches, and flushes the queues that have waited long enough for more
+    /// writes.
+    fn propose_due_batches(&mut self, write_queues: &WriteQueues) {
         let now = clock::monotonic_now();
         for pending in self.queues.values_mut() {
+            if pending.retry_at.take_if(|at| *at <= now).is_some() {
+                write_queues.get(pending.queue_id).retry_deferred_batches();
+            }
             if pending.gathers_until.take_if(|until| *until <= now).is_some() {
                 write_queues.get(pending.queue_id).flush();
             }

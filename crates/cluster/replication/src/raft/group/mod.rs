@@ -20,16 +20,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use aryavarth::{DiskFullness, SpaceClaim, WriteBatch};
-use aryavarth_base::blocking::run_blocking_in_place;
 use aryavarth_topology::Backpressure;
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
 use crate::entry_log::{EntryId, EntryIndex, ShardId};
 use crate::error::Result;
-use crate::raft::admission::{
-    SMALL_ENTRIES_MAX_BYTES, SpaceReservation, disk_space_margin, stored_size,
-};
+use crate::raft::admission::{SMALL_ENTRIES_MAX_BYTES, SpaceDecision, required_space, stored_size};
 use crate::raft::applier;
 use crate::raft::apply_gate::RecordsLock;
 use crate::raft::disk_space::DiskReport;
@@ -133,42 +130,38 @@ impl Group {
         state.disk_space.group_disk_fullness(state.raft.members().voter_sets(), own, since)
     }
 
-    /// Reserves disk space for `batch` on the leader, or returns `None` if the batch must be
-    /// rejected. `fullness` is the [state of the disks](Group::disk_fullness) at the time when the
-    /// batch's commands were accepted. Keep the reservation until the proposal succeeds or fails.
-    ///
-    /// If compaction must free space on this node first, this blocks for up to two seconds, so the
-    /// caller must not hold a store reader.
-    pub fn reserve_space(
-        &self,
-        batch: &WriteBatch,
-        fullness: DiskFullness,
-    ) -> Option<SpaceReservation> {
+    /// Tries to reserve disk space for `batch` on the leader, without waiting for compaction.
+    /// `fullness` is the [state of the disks](Group::disk_fullness) at the time when the batch's
+    /// commands were accepted.
+    pub fn reserve_space(&self, batch: &WriteBatch, fullness: DiskFullness) -> SpaceDecision {
         let claim = batch.space_claim();
-        let (reservation, total) = self.0.admission.reserve_proposal_space(stored_size(batch));
-        let is_small = total <= SMALL_ENTRIES_MAX_BYTES;
+        let bytes = stored_size(batch);
+        let can_grow = fullness < DiskFullness::Tight;
+        let is_small = |bytes| bytes <= SMALL_ENTRIES_MAX_BYTES;
         let own_claim = match claim {
-            SpaceClaim::Growth if fullness >= DiskFullness::Tight => return None,
-            SpaceClaim::Update if fullness == DiskFullness::Exhausted => return None,
+            SpaceClaim::Growth if !can_grow => return SpaceDecision::Rejected,
+            SpaceClaim::Update if fullness == DiskFullness::Exhausted => {
+                return SpaceDecision::Rejected;
+            }
             // One full disk must not stop the writes, even if it is the leader's.
-            _ if is_small || fullness < DiskFullness::Tight => SpaceClaim::Remove,
+            _ if is_small(bytes) || can_grow => SpaceClaim::Remove,
             claim => claim,
         };
-        // Accept small entries without checking, because free space dips briefly while compaction
-        // copies records, and an append simply waits for it.
-        if is_small && fullness != DiskFullness::Exhausted {
-            return Some(reservation);
-        }
-        let needed = total + disk_space_margin(total);
         let store = &*self.0.store;
-        if !is_small && !self.majority_has_room(claim, needed) {
-            return None;
+        let fits_here = |bytes| required_space(bytes) <= store.room().now(own_claim);
+        let fits_majority =
+            |bytes| is_small(bytes) || self.majority_has_room(claim, required_space(bytes));
+        let (reservation, pending) = self.0.admission.reserve(bytes);
+        if (can_grow && is_small(pending)) || (fits_majority(pending) && fits_here(pending)) {
+            return SpaceDecision::Reserved(reservation);
         }
-        let fits = needed <= store.room().now(own_claim)
-            || run_blocking_in_place(|| {
-                self.0.admission.wait_for_disk_space(store, own_claim, needed)
-            });
-        fits.then_some(reservation)
+        // Other pending entries are counted twice if they have already reached a disk, so they may
+        // delay this batch but must not cause its rejection.
+        if fits_majority(bytes) && store.request_room(own_claim, required_space(bytes)) {
+            SpaceDecision::Deferred
+        } else {
+            SpaceDecision::Rejected
+        }
     }
 
     fn majority_has_room(&self, claim: SpaceClaim, bytes: u64) -> bool {
@@ -265,9 +258,7 @@ impl Group {
             purged: log.last_purged(),
             config: log.committed_config(),
             changing: raft.has_pending_config() || raft.members().incoming_voters().is_some(),
-            members: status::member_statuses(raft, &snapshots, |node| {
-                state.delays.follower_lag_if_over_limit(raft, node, self.0.timing)
-            }),
+            members: status::member_statuses(raft, &snapshots, &state.delays, self.0.timing),
         }
     }
 
