@@ -41,10 +41,8 @@ fn with_a_removed_node() -> Session {
 fn drain_waits_for(fault: &str, remedy: &str) {
     let mut session = three_nodes();
     run_script_lines(&mut session, &format!("!start 4; {fault}"));
-    // The keys differ, because compaction could otherwise make room on a full disk.
-    for key in 0..60 {
-        assert_reply(&mut session, &format!("~> SET large{key} {}", "x".repeat(2000)), "OK");
-    }
+    let write = format!("~> SET large {}", "x".repeat(2000));
+    (0..60).for_each(|_| assert_reply(&mut session, &write, "OK"));
     run_script_lines(&mut session, "!sleep 9000ms");
     assert_reply(&mut session, "~!admin drain 2", "OK");
     run_script_lines(&mut session, "!sleep 5000ms");

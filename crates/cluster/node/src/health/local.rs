@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use aryavarth::{DiskFullness, SpaceClaim};
+use aryavarth::DiskFullness;
 use aryavarth_replication::{Group, Node, Role, Watchdog};
 use aryavarth_topology::{META_GROUP, ShardId};
 use parking_lot::Mutex;
@@ -36,7 +36,8 @@ pub(crate) struct LocalHealth {
     /// Number of replicas that have not caught up since startup.
     pub(crate) behind: AtomicUsize,
     pub(crate) is_disk_full: AtomicBool,
-    /// The time since which the disk has been continuously full, or `None` if it is not full.
+    /// The time since which the disk has been continuously full, not counting any period in which
+    /// this node led a group whose other disks were full too.
     full_since: Mutex<Option<Instant>>,
     pub(crate) large_packets: Mutex<LargePacketStatus>,
     /// Why the backup of the shards that this node leads is failing or stale.
@@ -107,7 +108,7 @@ impl LocalHealth {
             leaving: self.lifetime.is_leaving(),
             clock_wrong: self.shared_clock.reading().is_skewed(),
             loses_large_packets: *self.large_packets.lock() != LargePacketStatus::Arrive,
-            disk_full: self.stays_full() && !self.leads_full_group(),
+            disk_full: self.should_report_full_disk(),
             blocked: blocked
                 .map(|group| group.shard().0)
                 .chain(self.context.shards.divergent_shards())
@@ -137,20 +138,22 @@ impl LocalHealth {
         self.behind.load(Ordering::Relaxed)
     }
 
-    /// Returns whether the disk is full and compaction is not about to free space. A leader that
-    /// merely compacts later than its followers should not lose its leadership and its client
-    /// connections.
-    fn stays_full(&self) -> bool {
+    /// Returns whether to report a full disk, which makes this node hand over its shards.
+    ///
+    /// A leader that merely compacts later than its followers should not lose its leadership and
+    /// its client connections. Unless live data has used up the reserve, compaction is therefore
+    /// given some time, which starts when the followers have space again.
+    fn should_report_full_disk(&self) -> bool {
         /// How long to wait for compaction to free disk space before assuming that it cannot.
         const MAX_COMPACTION_WAIT: Duration = Duration::from_secs(10);
         let store = &self.context.store;
-        if !store.space().is_ok_and(|space| space.fullness >= DiskFullness::Full) {
+        let is_full = store.space().is_ok_and(|space| space.fullness >= DiskFullness::Full);
+        if !is_full || self.leads_full_group() {
             *self.full_since.lock() = None;
             return false;
         }
         let since = *self.full_since.lock().get_or_insert_with(Instant::now);
-        store.available_space().available_after_compaction(SpaceClaim::Growth) == 0
-            || since.elapsed() >= MAX_COMPACTION_WAIT
+        store.disk_fullness() == DiskFullness::Exhausted || since.elapsed() >= MAX_COMPACTION_WAIT
     }
 
     /// Returns whether this node leads a group whose other disks are full too.

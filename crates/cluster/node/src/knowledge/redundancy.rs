@@ -21,8 +21,8 @@ pub(crate) enum Redundancy {
 }
 
 impl KnownClusterState {
-    /// Returns the voters whose replica is corrupt, is not responding to its leader, or has only
-    /// part of a snapshot.
+    /// Returns the voters whose replica is corrupt, is not responding to its leader, has no disk
+    /// space for new entries, or has only part of a snapshot.
     pub(crate) fn unhealthy_voters(&self, topology: &Topology, led: &LeaderReport) -> NodeSet {
         let is_recent = |ms: &u64| Duration::from_millis(*ms) < self.timing.scale(FAILURE_TIMEOUT);
         // A voter that has been silent only briefly may still be dead, because every new leader
@@ -32,6 +32,7 @@ impl KnownClusterState {
                 || led.silence_ms.get(node).is_some_and(is_recent)
                     && led.has_acknowledged(*node)
                     && !led.snapshots.contains_key(node)
+                    && !led.deferring.contains(node)
         };
         let voters = led.voters.iter().copied().map(NodeId);
         voters
@@ -153,9 +154,10 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_copy_that_is_behind_works_unless_it_is_silent_or_gets_a_snapshot() {
+    fn a_copy_that_is_behind_works_unless_it_is_silent_or_full_or_gets_a_snapshot() {
         let behind = || LeaderReport { lag: [(3, LAST)].into(), ..new_leader_report(&[1, 2]) };
         assert_eq!(working(&behind()), 3);
+        assert_eq!(working(&LeaderReport { deferring: [3].into(), ..behind() }), 2);
         assert_eq!(working(&LeaderReport { silence_ms: [(3, 60_000)].into(), ..behind() }), 2);
         assert_eq!(working(&LeaderReport { snapshots: [(3, 1)].into(), ..behind() }), 2);
     }

@@ -99,7 +99,9 @@ fn led(group: &Group, store: &KvStore, timing: Timing) -> Option<LeaderReport> {
         // heartbeats while its replicas are stopped.
         let answers =
             member.silent_for.is_some_and(|silent| silent < timing.scale(FAILURE_TIMEOUT));
-        if member.matched.is_some() && behind <= MAX_LAG && answers {
+        if member.is_deferring {
+            led.deferring.insert(node);
+        } else if member.matched.is_some() && behind <= MAX_LAG && answers {
             led.caught_up.insert(node);
         }
         if let Some(SnapshotProgress { bytes, .. }) = member.snapshot {

@@ -416,6 +416,9 @@ pub struct LeaderReport {
     /// another.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub behind_ms: BTreeMap<u64, u64>,
+    /// The members that respond, but lack entries because their disks had no room for them.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub deferring: BTreeSet<u64>,
     /// The byte count of each snapshot transfer in progress, keyed by the receiving member.
     pub snapshots: BTreeMap<u64, u64>,
     /// Members that recently failed to take over leadership in time, and are temporarily skipped as
@@ -454,6 +457,7 @@ impl LeaderReport {
             lag,
             silence_ms,
             behind_ms,
+            deferring,
             snapshots,
             avoided,
         } = self;
@@ -469,6 +473,7 @@ impl LeaderReport {
             && *split_off == other.split_off
             && *silence_ms == other.silence_ms
             && *behind_ms == other.behind_ms
+            && *deferring == other.deferring
             && *snapshots == other.snapshots
             && *avoided == other.avoided
     }

@@ -328,6 +328,7 @@ mod tests {
             matched: Some(EntryIndex(*matched)),
             silent_for: Some(Duration::from_secs(*silent)),
             behind: None,
+            is_deferring: false,
             snapshot: None,
         });
         GroupStatus {
