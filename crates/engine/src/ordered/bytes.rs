@@ -51,12 +51,18 @@ pub fn load(words: &[AtomicU64], from: usize, to: usize) -> impl Iterator<Item =
 /// prefix, and otherwise whether it sorts before or after all keys that do.
 #[inline]
 pub fn compare_prefix(key: &[u8], stored: &[AtomicU64], length: usize) -> Ordering {
-    for (number, stored) in stored[..words(length)].iter().enumerate() {
-        let at = 8 * number;
+    let whole = length / 8;
+    for (number, stored) in stored[..whole].iter().enumerate() {
         let stored = stored.load(Relaxed);
-        let rest = length - at;
-        let mask = if rest < 8 { !(u64::MAX >> (8 * rest)) } else { u64::MAX };
-        let key = key_word_at(key, at) & mask;
+        let key = key_word_at(key, 8 * number);
+        if key != stored {
+            return key.cmp(&stored);
+        }
+    }
+    let rest = length % 8;
+    if rest > 0 {
+        let stored = stored[whole].load(Relaxed);
+        let key = key_word_at(key, 8 * whole) & !(u64::MAX >> (8 * rest));
         if key != stored {
             return key.cmp(&stored);
         }

@@ -21,7 +21,8 @@ use crate::log::append::WriteEffect;
 use crate::record::{Record, RecordKind};
 
 pub const HEAD_WORDS: usize = 3;
-const KEY_BYTES: usize = 22;
+/// Number of leading key bytes that are stored inline.
+pub const KEY_BYTES: usize = 22;
 
 /// The kind of data that a record contains, as indicated by its value tag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

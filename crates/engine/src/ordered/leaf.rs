@@ -22,7 +22,7 @@ use std::ops::Range;
 use super::KeySource;
 use super::bytes::{compare_prefix, key_word_at, load, words};
 use super::cursor::SeekPosition;
-use super::head::{HEAD_WORDS, InlineKeyPrefix, RecordContent};
+use super::head::{HEAD_WORDS, InlineKeyPrefix, KEY_BYTES, RecordContent};
 use super::header::{NodeHeader, WITH_HEADS};
 use super::inner::Child;
 use super::memory::{
@@ -248,6 +248,9 @@ impl<'a> Leaf<'a> {
     /// without reading the log.
     #[inline]
     fn ties_with(&self, key: &[u8]) -> (usize, usize) {
+        if let Some(found) = self.search_inline_keys(key) {
+            return found;
+        }
         let tag = key_tag_at(key, self.prefix_length);
         if !self.has_inline_key_prefixes() {
             return self.with_tag(tag);
@@ -274,6 +277,27 @@ impl<'a> Leaf<'a> {
         (from, (from..first + ties).take_while(is_tie).count())
     }
 
+    /// The fast path of [`ties_with`](Leaf::ties_with), which ignores the tags. Returns `None`
+    /// unless the inline key prefixes alone determine the position of `key`.
+    #[inline]
+    fn search_inline_keys(&self, key: &[u8]) -> Option<(usize, usize)> {
+        if !self.has_inline_key_prefixes() {
+            return None;
+        }
+        let wanted = InlineKeyPrefix::new(key, RecordContent::Plain);
+        let mut from = 0;
+        let mut to = self.heads.len();
+        while from < to {
+            let middle = (from + to) / 2;
+            match InlineKeyPrefix::load(&self.heads[middle]).compare_key_prefix(wanted)? {
+                Ordering::Less => from = middle + 1,
+                Ordering::Greater => to = middle,
+                Ordering::Equal => return wanted.has_whole_key().then_some((middle, 1)),
+            }
+        }
+        Some((from, 0))
+    }
+
     /// Returns the start index and length of the run of entries with the given `tag`.
     #[inline]
     fn with_tag(&self, tag: u64) -> (usize, usize) {
@@ -294,6 +318,15 @@ impl<'a> Leaf<'a> {
 
     /// Returns the index of the entry for `key` that points to `location`, without reading the log.
     pub fn find(&self, key: &[u8], location: Location) -> Option<usize> {
+        if self.has_inline_key_prefixes() && key.len() <= KEY_BYTES {
+            // Such a leaf has few entries, so scanning their locations is faster than a search.
+            let has_location = |entry: &AtomicU64| entry_location(entry.load(Relaxed)) == location;
+            let at = self.entries.iter().position(has_location)?;
+            let wanted = InlineKeyPrefix::new(key, RecordContent::Plain);
+            if self.inline_key_prefix(at).compare(wanted) == Some(Ordering::Equal) {
+                return Some(at);
+            }
+        }
         self.candidate_range(key).find(|at| entry_location(self.entry(*at)) == location)
     }
 

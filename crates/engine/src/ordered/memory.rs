@@ -14,7 +14,6 @@
 //! not read memory outside the arena. Indexes are also half the size of pointers, and blocks carry
 //! no allocator overhead.
 
-use std::hint::select_unpredictable;
 use std::sync::Arc;
 
 use super::pages::{PAGE_UNITS, PageAllocator};
@@ -90,31 +89,34 @@ impl<'a> Memory<'a> {
 #[inline]
 pub fn load_into_cpu_cache(words: &[AtomicU64]) {
     // The compiler does not optimize away atomic loads, even when their result is unused.
-    words.iter().step_by(LINE).for_each(|word| _ = word.load(Relaxed));
+    for_each_cache_line(words, |word| _ = word.load(Relaxed));
 }
 
 /// Prefetches `words` into the CPU cache. Unlike [`load_into_cpu_cache`], this does not stall
 /// subsequent instructions.
 #[inline]
 pub fn prefetch(words: &[AtomicU64]) {
+    for_each_cache_line(words, |word| prefetch_line(word, || _ = word.load(Relaxed)));
+}
+
+/// Calls `visit` with at least one word of every cache line that `words` occupy.
+#[inline]
+fn for_each_cache_line(words: &[AtomicU64], visit: impl Fn(&AtomicU64)) {
+    let (lines, rest) = words.as_chunks::<LINE>();
+    lines.iter().for_each(|line| visit(&line[0]));
+    if let Some(word) = rest.first() {
+        visit(word);
+    }
     // Blocks are not aligned to cache lines, so the last word may fall in an additional line.
-    for word in words.iter().step_by(LINE).chain(words.last()) {
-        prefetch_line(word, || _ = word.load(Relaxed));
+    if let Some(word) = words.last() {
+        visit(word);
     }
 }
 
 /// Returns how many of the sorted `words` are less than `limit`, using a branchless binary search.
 #[inline]
 pub fn count_less_than(words: &[AtomicU64], limit: u64) -> usize {
-    let mut first = 0;
-    let mut rest = words.len();
-    while rest > 1 {
-        let half = rest / 2;
-        let is_less = words[first + half - 1].load(Relaxed) < limit;
-        first = select_unpredictable(is_less, first + half, first);
-        rest -= half;
-    }
-    first + usize::from(words.get(first).is_some_and(|word| word.load(Relaxed) < limit))
+    words.partition_point(|word| word.load(Relaxed) < limit)
 }
 
 /// Copies words from `from` to `to`, which should have the same length.

@@ -20,13 +20,13 @@ pub fn find_superseded_changes<'a>(
     // one, or 0 if it is empty.
     let mut newest = vec![0; (keys.len() * 2).next_power_of_two()];
     for (place, key) in keys.iter().enumerate() {
-        let mut slot = key.0.tag().bits() as usize % newest.len();
+        let mut slot = key.0.tag().bits() as usize & (newest.len() - 1);
         while let Some(earlier) = usize::checked_sub(newest[slot], 1) {
             if keys[earlier] == *key {
                 superseded[earlier] = true;
                 break;
             }
-            slot = (slot + 1) % newest.len();
+            slot = (slot + 1) & (newest.len() - 1);
         }
         newest[slot] = place + 1;
     }
