@@ -24,6 +24,15 @@ pub fn install_simulated_clock(now: fn() -> Option<Duration>) {
     SIMULATED_CLOCK.get_or_init(|| now);
 }
 
+/// Returns whether this thread is running a simulated node.
+pub fn is_simulated() -> bool {
+    #[cfg(feature = "simulation")]
+    if let Some(now) = SIMULATED_CLOCK.get() {
+        return now().is_some();
+    }
+    false
+}
+
 /// Returns the time that has elapsed since an arbitrary fixed point. It never decreases.
 #[inline]
 pub fn monotonic_now() -> Duration {

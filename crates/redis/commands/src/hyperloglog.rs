@@ -2,7 +2,7 @@
 //! to them.
 //!
 //! Redis caches the estimate inside the value whenever `PFCOUNT` computes it. Reads never write
-//! here, so a cached estimate is used only if the value already came with one.
+//! here, so the estimate of a large value is cached in memory instead.
 
 use aryavarth::UnixMillis;
 use aryavarth_acl::spec::{CommandProperties, arg};
@@ -172,7 +172,7 @@ fn pfcount(cx: &mut Context<'_, '_>, args: Args<'_>, reply: &mut Reply<'_>) -> C
             let Some(header) = header(string)? else { return Ok(0) };
             header.cached_estimate().map_or_else(|| Ok(whole(string)?.estimate_cardinality()?), Ok)
         };
-        cx.string(&args[1]).with_random_access(estimate)?
+        cx.string(&args[1]).with_random_access(|string| string.cardinality_or_compute(estimate))?
     } else {
         cx.enable_uncommitted_reads();
         let (registers, _) = merged(cx, args.starting_at(1))?;

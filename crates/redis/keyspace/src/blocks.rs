@@ -9,7 +9,8 @@
 //! | module | purpose |
 //! |---|---|
 //! | this module | finds the record that contains an element |
-//! | [`change`], [`recent`] | add, replace and remove an element |
+//! | [`cached`] | skips that search for the records that write commands used last |
+//! | [`change`] | adds, replaces and removes an element |
 //! | [`scan`], [`element_buffer`] | copy the elements of a range |
 //! | [`ranks`] | counts elements, and selects them by rank or at random |
 //!
@@ -17,10 +18,10 @@
 //! result. A record that none of those batches changes holds the same elements in every version,
 //! and no other record starts between those elements.
 
+mod cached;
 mod change;
 mod element_buffer;
 mod ranks;
-mod recent;
 mod scan;
 #[cfg(test)]
 mod tests;
@@ -33,11 +34,10 @@ use aryavarth::{
 use aryavarth_base::containment::without_panic_containment;
 use aryavarth_types::blocks::Block;
 use aryavarth_types::elements::{part_prefix, suffix};
-use aryavarth_write_path::{BatchId, ChangedRecord, ChangedRecords};
+use aryavarth_write_path::{BatchId, CachedRecord, ChangedRecord, ChangedRecords};
 
-pub use self::change::{BlockEditor, ElementUpdate};
+pub use self::change::ElementUpdate;
 pub use self::element_buffer::{BufferedElement, ElementBuffer};
-use self::recent::CachedBlock;
 
 #[derive(Debug)]
 pub enum BlockReadError {
@@ -89,39 +89,34 @@ impl CommittedElements<'_> {
         changed: Option<ChangedRecords<'_>>,
         read: impl FnMut(&ElementBlockReader<'_>) -> Result<T>,
     ) -> Result<(T, Option<BatchId>)> {
-        self.read_with_editor(None, changed, read)
+        self.read_with_copy(None, changed, read)
     }
 
-    /// Like [`read`](CommittedElements::read), but caches the last block read in `editor`, for a
-    /// command that may modify it next.
+    /// Like [`read`](CommittedElements::read), but also copies the record that was found into
+    /// `copy`, so that it can be cached.
     #[inline]
-    pub fn read_with_editor<T>(
+    fn read_with_copy<T>(
         &self,
-        editor: Option<&BlockEditor>,
+        copy: Option<&RefCell<CachedRecord>>,
         changed: Option<ChangedRecords<'_>>,
         mut read: impl FnMut(&ElementBlockReader<'_>) -> Result<T>,
     ) -> Result<(T, Option<BatchId>)> {
         let mut result = None;
-        let batch = self.visit(editor.map(|it| &it.recent), changed, &mut |blocks| {
-            read(blocks).map(|it| result = Some(it))
-        });
-        // Discard the cached block on error, because a device that fails during a read may have
-        // returned corrupt bytes.
         let batch =
-            batch.inspect_err(|_| editor.into_iter().for_each(BlockEditor::invalidate_cache))?;
+            self.visit(copy, changed, &mut |blocks| read(blocks).map(|it| result = Some(it)))?;
         Ok((result.ok_or(BlockReadError::Malformed)?, batch))
     }
 
     fn visit(
         &self,
-        recent: Option<&RefCell<CachedBlock>>,
+        copy: Option<&RefCell<CachedRecord>>,
         changed: Option<ChangedRecords<'_>>,
         visit: &mut dyn FnMut(&ElementBlockReader<'_>) -> Result<()>,
     ) -> Result<Option<BatchId>> {
         let keyspace = self.keyspace;
         let read = |view: &OrderedView<'_>| {
             let depends = Cell::new(changed.and_then(ChangedRecords::newest_batch));
-            let blocks = ElementBlockReader { keyspace, view, changed, depends, recent };
+            let blocks = ElementBlockReader { keyspace, view, changed, depends, copy };
             match visit(&blocks) {
                 // Pass the error back to the store, which retries if compaction has just removed
                 // the file.
@@ -143,7 +138,7 @@ pub struct ElementBlockReader<'b> {
     view: &'b OrderedView<'b>,
     changed: Option<ChangedRecords<'b>>,
     depends: Cell<Option<BatchId>>,
-    recent: Option<&'b RefCell<CachedBlock>>,
+    copy: Option<&'b RefCell<CachedRecord>>,
 }
 
 #[derive(Clone, Copy)]
@@ -187,7 +182,7 @@ fn parse(bytes: &[u8]) -> Result<Block<'_>> {
 
 /// Returns whether `record` is a block that contains an element at or after `key`.
 fn reaches(record: &ChangedRecord<'_>, key: &[u8]) -> bool {
-    record.is_block && parse(record.value).is_ok_and(|it| it.rank(suffix(key)) < it.element_count())
+    record.is_block && parse(record.value).is_ok_and(|it| it.has_element_at_or_after(suffix(key)))
 }
 
 impl<'b> ElementBlockReader<'b> {
@@ -203,11 +198,6 @@ impl<'b> ElementBlockReader<'b> {
             Record::Changed(record) => take(record.key, record.value),
             Record::Stored(record) => self.view.with_key_and_value(record, take)?,
         }
-    }
-
-    #[inline]
-    fn remember(&self, key: &[u8], block: &[u8], sought: &[u8]) {
-        self.recent.inspect(|recent| recent.borrow_mut().set(key, block, sought));
     }
 
     /// Returns whether a stored record has been replaced or removed by an uncommitted write.
@@ -272,13 +262,12 @@ impl<'b> ElementBlockReader<'b> {
         else {
             return Ok(false);
         };
-        let (exists, is_within) = self.content(&record, |own, value| {
+        let (exists, is_within) = self.content_for_cache(&record, key, |_, value| {
             if !record.is_block() {
                 take(value);
                 return Ok((true, true));
             }
             let block = parse(value)?;
-            self.remember(own, value, key);
             let found = block.search(suffix(key)).map(|at| take(block.get(at).value));
             Ok((found.is_ok(), found != Err(block.element_count())))
         })?;

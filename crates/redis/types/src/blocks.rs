@@ -107,7 +107,8 @@ pub fn block_capacity_for(key: &[u8], value: &[u8]) -> usize {
 
 /// Returns whether `key` is of a kind that is ordered by name hash, so that insertions land at
 /// random positions.
-fn is_hashed(key: &[u8]) -> bool {
+#[inline]
+pub fn is_ordered_by_hash(key: &[u8]) -> bool {
     is_in(key, &[CollectionPart::Names, CollectionPart::Expiring])
 }
 

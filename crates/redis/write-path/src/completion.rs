@@ -90,7 +90,7 @@ impl QueueState {
             }
             self.elements.remove_completed_batch(&batch.proposed.batch, batch.proposed.number);
             if failed() {
-                self.elements.clear_summaries();
+                self.elements.open.close_all();
             }
             self.recycle_batch_buffers(batch.proposed, batch.overlay);
         }

@@ -15,6 +15,7 @@
 //! Range reads need the changes [in key order](order). That index is built by the first command
 //! that needs it, and is then updated with each change.
 
+mod open;
 mod order;
 
 use std::collections::HashMap;
@@ -27,13 +28,13 @@ use aryavarth_types::blocks;
 use aryavarth_types::elements::CollectionId;
 use aryavarth_types::stream::{BlockSummary, StreamId};
 
+pub use self::open::CachedRecord;
+use self::open::OpenCollections;
 pub use self::order::{ChangedRecord, ChangedRecords};
 use self::order::{SortedChangeIndex, UncommittedBatches};
 use super::{BatchId, BatchNumber, InFlight, OpenBatch, QueueState, UncommittedWrite};
 
 const KEYSPACE: KeyspaceNumber = ELEMENTS.number;
-/// Maximum number of collections with a cached summary.
-const MAX_SUMMARIES: usize = 1024;
 
 /// The length and bounds of a collection, including all uncommitted changes. Each queue caches
 /// these so that, for example, `RPUSH` need not search for the end of its list.
@@ -53,6 +54,8 @@ pub struct CollectionSummary {
     /// The ID of a stored piece of a stream, such that there are no entries before it. The piece
     /// itself may have been removed.
     pub first_piece: Option<StreamId>,
+    /// The estimate of a HyperLogLog, if `PFCOUNT` has computed it since the last change.
+    pub cardinality: Option<u64>,
     /// Whether a hash may have fields that expire.
     pub has_expiring: bool,
     /// The newest batch that changed the collection.
@@ -74,7 +77,7 @@ pub(super) struct UncommittedElements {
 
     /// The changes indexed in key order, or `None` until a command needs that index.
     order: Option<SortedChangeIndex>,
-    summaries: ById<CollectionSummary>,
+    pub(super) open: OpenCollections,
 }
 
 type ById<T> = HashMap<CollectionId, T, BuildHasherDefault<IdHasher>>;
@@ -97,9 +100,8 @@ impl Hasher for IdHasher {
 }
 
 impl UncommittedElements {
-    /// Indexes the element changes of a batch that was built outside this queue. The cached
-    /// collection summaries are invalidated, because the batch did not update them through
-    /// [`QueueState::cache_summary`].
+    /// Indexes the element changes of a batch that was built outside this queue. All open
+    /// collections are closed, because the batch did not update their cached state.
     pub(super) fn index_external_batch(&mut self, open: &OpenBatch) {
         let OpenBatch { number, batch, .. } = open;
         if batch.operations().any(|operation| operation.keyspace == KEYSPACE) {
@@ -107,7 +109,7 @@ impl UncommittedElements {
             if let Some(order) = &mut self.order {
                 order.add_batch(*number, batch);
             }
-            self.clear_summaries();
+            self.open.close_all();
         }
     }
 
@@ -128,19 +130,10 @@ impl UncommittedElements {
         self.order = None;
     }
 
-    /// Invalidates the index and the cached summaries after uncommitted changes were rolled back.
+    /// Invalidates the index and the open collections after uncommitted changes were rolled back.
     pub(super) fn invalidate(&mut self) {
         self.order = None;
-        self.clear_summaries();
-    }
-
-    /// Invalidates the cached summaries, because changes have failed or another writer may have
-    /// modified the collections.
-    pub(super) fn clear_summaries(&mut self) {
-        if !self.summaries.is_empty() {
-            // Replace the map to free its memory, because this node may no longer lead the shard.
-            self.summaries = HashMap::default();
-        }
+        self.open.close_all();
     }
 }
 
@@ -170,6 +163,8 @@ impl QueueState {
             batch.in_keyspace(KEYSPACE).push(key, effect);
         }
         self.elements.newest = *number;
+        let id = BatchId { queue_id: self.queue_id, number: *number };
+        self.elements.open.write_through(key, effect, id);
         if let Some(order) = &mut self.elements.order {
             order.add((*number, earlier.unwrap_or(batch.len() - 1)), key, effect);
         }
@@ -213,53 +208,15 @@ impl QueueState {
         self.elements.order.as_ref()?.collection_changes(self, id)
     }
 
-    /// Calls `read` with the cached summary of a collection, if there is one. If the collection's
-    /// last change is still uncommitted, also returns the batch of that change, which the reply
-    /// must wait for.
-    #[inline]
-    pub fn with_cached_summary<R>(
-        &self,
-        id: CollectionId,
-        read: impl FnOnce(&CollectionSummary) -> R,
-    ) -> Option<(R, Option<BatchId>)> {
-        let summary = self.elements.summaries.get(&id)?;
-        Some((read(summary), summary.batch.filter(|batch| self.is_uncommitted(batch.number))))
-    }
-
     /// Returns whether a batch is still open or in flight.
-    fn is_uncommitted(&self, number: BatchNumber) -> bool {
+    #[inline]
+    pub fn is_uncommitted(&self, number: BatchNumber) -> bool {
         number >= self.oldest_uncommitted()
     }
 
     /// Returns the number of the oldest batch in flight, or of the open batch if there is none.
     fn oldest_uncommitted(&self) -> BatchNumber {
         self.in_flight.front().map_or(self.open.number, |it| it.proposed.number)
-    }
-
-    /// Caches the summary of a collection. The caller must update it with each change.
-    pub fn cache_summary(&mut self, id: CollectionId, summary: CollectionSummary) {
-        let summaries = &mut self.elements.summaries;
-        if summaries.len() >= MAX_SUMMARIES && !summaries.contains_key(&id) {
-            summaries.clear();
-        }
-        summaries.insert(id, summary);
-    }
-
-    /// Returns the cached summary of a collection for updating.
-    #[inline]
-    pub fn summary_mut(&mut self, id: CollectionId) -> Option<&mut CollectionSummary> {
-        self.elements.summaries.get_mut(&id)
-    }
-
-    /// Invalidates the summary of a collection that was removed, or changed without updating its
-    /// summary.
-    pub fn invalidate_summary(&mut self, id: CollectionId) {
-        self.elements.summaries.remove(&id);
-    }
-
-    /// Invalidates all cached summaries, because another node may have changed the collections.
-    pub fn clear_summaries(&mut self) {
-        self.elements.clear_summaries();
     }
 
     /// Returns whether the observer must be notified of every changed key, even if only its

@@ -71,7 +71,9 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 
 pub use self::committer::{Committer, SyncQueue};
 use self::elements::UncommittedElements;
-pub use self::elements::{ChangedRecord, ChangedRecords, CollectionSummary, ElementChange};
+pub use self::elements::{
+    CachedRecord, ChangedRecord, ChangedRecords, CollectionSummary, ElementChange,
+};
 pub use self::local_log::{DurabilityPolicy, LocalLog};
 pub use self::locks::{KeyLocks, LockedKeySet};
 pub use self::log::{BatchNumbering, Log, ProposalStatus, ProposedBatch};
@@ -451,7 +453,7 @@ impl QueueState {
     /// Ends the current chain of dependent batches and invalidates all `WATCH`es, because keys may
     /// be moving to another queue.
     pub fn reset_proposal_chain(&mut self) {
-        self.elements.clear_summaries();
+        self.elements.open.close_all();
         self.watches.trigger_all_watches();
         self.chain_state = ChainState::Broken;
     }

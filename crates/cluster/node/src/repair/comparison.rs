@@ -185,12 +185,12 @@ impl ReplicaComparer {
                 Ok(())
             };
         }
-        if known == ReplicaDivergence::Odd
-            && shard != META_GROUP
-            && service.context.host.is_quiet(shard)
-        {
-            // Reset the write path, which may have cached a collection length from the divergent
-            // data.
+        if known == ReplicaDivergence::Odd && shard != META_GROUP {
+            // The write path may have cached records from the divergent data. It must be reset
+            // before the replica serves again, which is possible only while it is idle.
+            if !service.context.host.is_quiet(shard) {
+                return Err(retryable_error("the replica still has writes in flight"));
+            }
             service.context.host.renew(shard);
         }
         let update = |old| if old == Some(known) { state } else { old };

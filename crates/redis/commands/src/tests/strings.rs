@@ -164,3 +164,32 @@ fn an_item_of_a_bloom_filter_writes_little() {
         });
     }
 }
+
+#[test]
+fn a_cached_hyperloglog_estimate_follows_every_change() {
+    let elements = |numbers: std::ops::Range<u32>| {
+        numbers.map(|number| number.to_string()).collect::<Vec<_>>().join(" ")
+    };
+    with_client(|client, _| {
+        run(client, "PFADD s first");
+        run(client, "PFDEBUG TODENSE s");
+        run(client, &format!("PFADD other {}", elements(1000..1100)));
+        let mut previous = 0;
+        for change in [
+            format!("PFADD s {}", elements(0..10)),
+            format!("PFADD s {}", elements(10..20)),
+            format!("PFADD s {}", elements(20..200)),
+            format!("SETRANGE s 5000 {}", "A".repeat(90)),
+            "PFMERGE s other".to_owned(),
+        ] {
+            run(client, &change);
+            let expected =
+                HyperLogLog::new(stored(client)).unwrap().estimate_cardinality().unwrap();
+            assert!(expected > previous, "{change}");
+            for _ in 0..2 {
+                assert_eq!(run(client, "PFCOUNT s"), format!(":{expected}\r\n"), "{change}");
+            }
+            previous = expected;
+        }
+    });
+}

@@ -1,16 +1,14 @@
 //! Adds, replaces or removes a collection element by staging the affected records in the open
 //! batch.
 
-use std::cell::RefCell;
-
-use aryavarth::{DiskWaitPolicy, RangeEnd, WriteEffect};
+use aryavarth::{DiskWaitPolicy, RangeEnd};
 use aryavarth_types::blocks::{self, Block, BlockEdit, BlockItem, FillLevel, InsertionOrder};
 use aryavarth_types::elements::{CollectionId, part_prefix, suffix};
 use aryavarth_write_path::QueueState;
 
+use super::cached::rest_of_part;
 use super::{
-    BlockReadError, CachedBlock, CommittedElements, ElementBlockReader, ElementLocation, Record,
-    Result, parse,
+    BlockReadError, CommittedElements, ElementBlockReader, ElementLocation, Record, Result, parse,
 };
 
 /// A modification of a single collection element.
@@ -47,32 +45,8 @@ enum RemainingWork {
     Merge,
 }
 
-/// The edit buffer and cached block that a command reuses across its element changes.
-#[derive(Default)]
-pub struct BlockEditor {
-    edit: BlockEdit,
-    pub(super) recent: RefCell<CachedBlock>,
-}
-
-impl BlockEditor {
-    /// Invalidates the cached block. Called before each command and after a rollback.
-    #[inline]
-    pub fn invalidate_cache(&self) {
-        self.recent.borrow_mut().clear();
-    }
-
-    /// Stages the records produced by editing the element with `key`, and updates the cached block.
-    fn stage(&mut self, state: &mut QueueState, key: &[u8]) {
-        let records = self.edit.records();
-        let recent = self.recent.get_mut();
-        records.operations().for_each(|it| state.stage_record(it.key, it.effect));
-        if recent.is_in_same_collection_part(key) {
-            match records.operations().next().map(|it| (it.key, it.effect)) {
-                Some((own, WriteEffect::Set { value, .. })) => recent.set(own, value, &[]),
-                _ => recent.clear(),
-            }
-        }
-    }
+fn stage_records(state: &mut QueueState, edit: &BlockEdit) {
+    edit.records().operations().for_each(|it| state.stage_record(it.key, it.effect));
 }
 
 impl CommittedElements<'_> {
@@ -82,7 +56,7 @@ impl CommittedElements<'_> {
         state: &mut QueueState,
         (id, key): (CollectionId, &[u8]),
         change: ElementUpdate<'_>,
-        editor: &mut BlockEditor,
+        edit: &mut BlockEdit,
     ) -> Result<()> {
         // Even an element that gets a record of its own may split an existing block when it is
         // added.
@@ -92,35 +66,42 @@ impl CommittedElements<'_> {
         };
         let mut rest = RemainingWork::Single;
         if may_meet_block {
-            let edit = &mut editor.edit;
-            rest = match editor.recent.get_mut().block_for(key) {
-                Some(block) => change_block(block, key, change, edit)?,
-                None => self.read(state.changed_records(id), |it| it.change(key, change, edit))?.0,
+            edit.clear();
+            rest = match self.cached_record(state, id, key) {
+                Some((record, _)) if !record.is_block() => RemainingWork::Single,
+                Some((record, uncommitted)) => {
+                    if uncommitted.is_none() {
+                        self.prefetch_replaced_record(record.key());
+                    }
+                    change_block((record.key(), parse(record.value())?), key, change, edit)?
+                }
+                None => self.read_and_cache(state, id, |it| it.change(key, change, edit))?.0,
             };
-            editor.stage(state, key);
+            stage_records(state, edit);
         }
         match rest {
             RemainingWork::Nothing => {}
             // Merging is best-effort: an unreadable neighbouring block must not prevent the
             // removal.
             RemainingWork::Merge => {
-                if self
-                    .read(state.changed_records(id), |it| it.merge(key, &mut editor.edit))
-                    .is_ok()
-                {
-                    editor.stage(state, key);
+                if self.read(state.changed_records(id), |it| it.merge(key, edit)).is_ok() {
+                    stage_records(state, edit);
                 }
             }
             RemainingWork::Single => {
-                if self.waiting == DiskWaitPolicy::Refused {
-                    // Prefetch the records that the store will compare with this key when it
-                    // applies the change.
-                    self.keyspace.reader().queue_fetch_if_uncached(key);
-                }
+                self.prefetch_replaced_record(key);
                 state.stage_element(key, change.value());
             }
         }
         Ok(())
+    }
+
+    /// Prefetches the records that the store will compare with `key` when it applies a change, if
+    /// this thread must not wait for the disk.
+    fn prefetch_replaced_record(&self, key: &[u8]) {
+        if self.waiting == DiskWaitPolicy::Refused {
+            self.keyspace.reader().queue_fetch_if_uncached(key);
+        }
     }
 }
 
@@ -151,7 +132,7 @@ impl<'b> ElementBlockReader<'b> {
         edit.clear();
         match (self.locate(key)?, change.item(key)) {
             (ElementLocation::Block(record), _) => {
-                return self.content(&record, |own, bytes| {
+                return self.content_for_cache(&record, key, |own, bytes| {
                     change_block((own, parse(bytes)?), key, change, edit)
                 });
             }
@@ -179,9 +160,7 @@ impl<'b> ElementBlockReader<'b> {
         let ElementLocation::Block(Record::Changed(own)) = self.locate(key)? else { return Ok(()) };
         let part = part_prefix(key);
         let block = (own.key, parse(own.value)?);
-        let behind = [own.key, &[0]].concat();
-        let mut end = part.to_vec();
-        end[part.len() - 1] += 1;
+        let [behind, end] = rest_of_part(own.key);
         for (keys, from) in
             [((part, own.key), RangeEnd::End), ((&behind[..], &end[..]), RangeEnd::Start)]
         {

@@ -50,7 +50,11 @@ impl<'b> ElementBlockReader<'b> {
         Ok(Some((record, rest)))
     }
 
-    fn changes(&self, keys: ElementKeyRange<'_>) -> impl Iterator<Item = ChangedRecord<'b>> {
+    /// Iterates over the uncommitted writes and removals of records in a key range.
+    pub(super) fn changes(
+        &self,
+        keys: ElementKeyRange<'_>,
+    ) -> impl Iterator<Item = ChangedRecord<'b>> {
         self.changed
             .into_iter()
             .flat_map(move |it| it.writes_in_range(keys).chain(it.removals_in_range(keys)))

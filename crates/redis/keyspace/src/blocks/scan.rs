@@ -7,6 +7,7 @@
 
 use aryavarth::{IndexedRecord, RangeEnd};
 use aryavarth_types::elements::{part_prefix, suffix};
+use aryavarth_write_path::CachedRecord;
 
 use super::{ElementBlockReader, ElementBuffer, ElementKeyRange, Record, Result, parse};
 
@@ -14,20 +15,20 @@ struct Scan<'s> {
     keys: ElementKeyRange<'s>,
     from: RangeEnd,
     wanted: usize,
-    stretch: &'s mut ElementBuffer,
+    buffer: &'s mut ElementBuffer,
 }
 
 impl Scan<'_> {
     /// Returns how many more elements the buffer can accept.
     fn room(&self) -> usize {
-        if self.stretch.is_full() { 0 } else { self.wanted - self.stretch.len() }
+        if self.buffer.is_full() { 0 } else { self.wanted - self.buffer.len() }
     }
 
-    fn add(&mut self, record: &Record<'_>, key: &[u8], value: &[u8]) -> Result<()> {
+    fn add(&mut self, is_block: bool, key: &[u8], value: &[u8]) -> Result<()> {
         let room = self.room();
-        let stretch = &mut *self.stretch;
-        if !record.is_block() {
-            stretch.push_element(key, value);
+        let buffer = &mut *self.buffer;
+        if !is_block {
+            buffer.push_element(key, value);
             return Ok(());
         }
         let block = parse(value)?;
@@ -37,15 +38,30 @@ impl Scan<'_> {
         let high =
             if to.starts_with(part) { block.rank(suffix(to)) } else { block.element_count() };
         let count = high.saturating_sub(low).min(room);
-        let before = stretch.mark();
+        let before = buffer.mark();
         let numbers =
             if self.from == RangeEnd::Start { low..low + count } else { high - count..high };
-        stretch.push_block(part, &block, numbers);
+        buffer.push_block(part, &block, numbers);
         if self.from == RangeEnd::End {
-            stretch.reverse_from(before);
+            buffer.reverse_from(before);
         }
         Ok(())
     }
+}
+
+/// Copies up to `wanted` elements from the block in which a scan starts. Returns whether the block
+/// had enough elements to fill the buffer.
+pub(super) fn fill_from_block(
+    block: &CachedRecord,
+    keys: ElementKeyRange<'_>,
+    from: RangeEnd,
+    wanted: usize,
+    buffer: &mut ElementBuffer,
+) -> Result<bool> {
+    buffer.reset(wanted);
+    let mut scan = Scan { keys, from, wanted, buffer };
+    scan.add(true, block.key(), block.value())?;
+    Ok(scan.room() == 0)
 }
 
 impl<'b> ElementBlockReader<'b> {
@@ -56,14 +72,14 @@ impl<'b> ElementBlockReader<'b> {
         keys: ElementKeyRange<'_>,
         from: RangeEnd,
         wanted: usize,
-        stretch: &mut ElementBuffer,
+        buffer: &mut ElementBuffer,
     ) -> Result<bool> {
-        stretch.reset(wanted);
+        buffer.reset(wanted);
         if keys.0 >= keys.1 {
             return Ok(false);
         }
 
-        let mut scan = Scan { keys, from, wanted, stretch };
+        let mut scan = Scan { keys, from, wanted, buffer };
         let copy_across = |scan: &mut Scan<'_>| {
             self.block_spanning(keys.0)?.map_or(Ok(()), |it| self.copy(&it, scan))
         };
@@ -80,13 +96,11 @@ impl<'b> ElementBlockReader<'b> {
     }
 
     fn copy(&self, record: &Record<'_>, scan: &mut Scan<'_>) -> Result<()> {
-        let before = scan.stretch.mark();
-        self.content(record, |key, value| {
-            if record.is_block() {
-                self.remember(key, value, &[]);
-            }
-            scan.stretch.truncate_to(before);
-            scan.add(record, key, value)
+        let before = scan.buffer.mark();
+        let start = if scan.from == RangeEnd::Start { scan.keys.0 } else { scan.keys.1 };
+        self.content_for_cache(record, start, |key, value| {
+            scan.buffer.truncate_to(before);
+            scan.add(record.is_block(), key, value)
         })
     }
 
@@ -121,13 +135,15 @@ impl<'b> ElementBlockReader<'b> {
         });
         let mut reader = self.view.read_batch(self.keyspace, stored)?;
         for record in records {
-            let before = scan.stretch.mark();
+            let before = scan.buffer.mark();
             match record {
                 _ if scan.room() == 0 => break,
-                Record::Changed(changed) => scan.add(record, changed.key, changed.value)?,
+                Record::Changed(changed) => {
+                    scan.add(record.is_block(), changed.key, changed.value)?
+                }
                 Record::Stored(_) => reader.read_next(|key, value| {
-                    scan.stretch.truncate_to(before);
-                    scan.add(record, key, value)
+                    scan.buffer.truncate_to(before);
+                    scan.add(record.is_block(), key, value)
                 })??,
             }
         }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use aryavarth::{Keyspace, KvStore, RangeEnd};
 use aryavarth_testkit::quick_or_full;
 use aryavarth_topology::{ELEMENTS, Slot};
-use aryavarth_types::blocks::InsertionOrder;
+use aryavarth_types::blocks::{BlockEdit, InsertionOrder};
 use aryavarth_types::elements::{CollectionId, CollectionPart};
 use aryavarth_write_path::{
     BatchError, BatchNumber, Log, ProposalStatus, ProposedBatch, QueueId, WriteQueue,
@@ -15,9 +15,7 @@ use aryavarth_write_path::{
 use fastrand::Rng;
 use parking_lot::Mutex;
 
-use super::{
-    BlockEditor, CommittedElements, ElementBlockReader, ElementBuffer, ElementUpdate, Result,
-};
+use super::{CommittedElements, ElementBlockReader, ElementBuffer, ElementUpdate, Result};
 
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
@@ -43,7 +41,7 @@ struct Subject {
     queue: WriteQueue,
     id: CollectionId,
     model: Model,
-    editor: BlockEditor,
+    editor: BlockEdit,
 }
 
 impl Subject {
@@ -61,11 +59,12 @@ impl Subject {
             queue,
             id: CollectionId::new(Slot::for_key(b"key"), 1),
             model: Model::new(),
-            editor: BlockEditor::default(),
+            editor: BlockEdit::default(),
         }
     }
 
     fn change(&mut self, key: Vec<u8>, value: Option<Vec<u8>>) {
+        self.check_cached_reads(&key);
         let change = match (&value, self.model.remove(&key)) {
             (None, _) => ElementUpdate::Remove,
             (Some(value), None) => ElementUpdate::Add(value, InsertionOrder::NONE),
@@ -73,15 +72,33 @@ impl Subject {
         };
         let committed = CommittedElements::latest(&self.elements);
         let mut state = self.queue.lock();
-        if self.model.len().is_multiple_of(3) {
-            committed
-                .read_with_editor(Some(&self.editor), state.changed_records(self.id), |it| {
-                    it.get(&key, &mut |_| ())
-                })
-                .unwrap();
-        }
         committed.stage(&mut state, (self.id, &key), change, &mut self.editor).unwrap();
         self.model.extend(value.map(|value| (key, value)));
+    }
+
+    /// Reads at `key` in one of the ways that a write command can, which uses and fills the cache.
+    fn check_cached_reads(&self, key: &Vec<u8>) {
+        let committed = CommittedElements::latest(&self.elements);
+        let state = &mut self.queue.lock();
+        let start = self.id.element_key(CollectionPart::Names, &[]);
+        let end = self.id.collection_end_key();
+        let (keys, from, expected) = match self.model.len() % 4 {
+            0 => ((key, &end), RangeEnd::Start, self.model.range::<Vec<u8>, _>(key..).next()),
+            1 => ((&start, key), RangeEnd::End, self.model.range::<Vec<u8>, _>(..key).next_back()),
+            2 => {
+                let mut found = None;
+                let take = &mut |value: &[u8]| found = Some(value.to_vec());
+                committed.get_for_update(state, (self.id, key), take).unwrap();
+                return assert_eq!(found.as_ref(), self.model.get(key));
+            }
+            _ => return,
+        };
+        let mut buffer = ElementBuffer::default();
+        committed
+            .scan_for_update(state, (self.id, (keys.0, keys.1)), from, 1, &mut buffer)
+            .unwrap();
+        let found = buffer.take_element(0);
+        assert_eq!(found.as_ref().map(|it| (&it.key, &it.value)), expected);
     }
 
     fn apply(&self) -> Option<BatchNumber> {
@@ -167,7 +184,6 @@ fn run(seed: u64) {
                 (0..5).for_each(|_| change(&mut subject, &mut random));
                 subject.queue.lock().roll_back_request(start);
                 subject.model = model;
-                subject.editor.invalidate_cache();
             }
             number if number % 3 > 0 => change(&mut subject, &mut random),
             _ => {

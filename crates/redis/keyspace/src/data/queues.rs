@@ -172,6 +172,16 @@ impl Data {
         self.lock_queue(queue_id).reset_proposal_chain();
     }
 
+    /// Drops a queue's cached collections if another node may have changed them, because this node
+    /// has not led the shard continuously since they were cached.
+    pub fn close_collections_unless_leading(&self, state: &mut QueueState) {
+        let Some(cluster) = &self.cluster else { return };
+        let term = cluster.leased_term(state.queue_id().shard());
+        if !term.is_some_and(|term| state.is_ready_for_term(term)) {
+            state.close_all_collections();
+        }
+    }
+
     /// Returns the reason why writes are being rejected, if any queue is rejecting them.
     pub fn write_rejection_reason(&self) -> Option<BatchError> {
         self.queue_ids().find_map(|queue_id| self.lock_queue(queue_id).last_write_error())

@@ -159,16 +159,24 @@ impl<'s> Elements<'_, '_, 's> {
     ) -> Result<T, CommandError> {
         let id = self.id;
         let stored = self.stored();
-        let mut changed = None;
-        let mut editor = None;
-        if self.cx.sees_uncommitted_writes() {
-            let (state, own) = self.cx.access.lock_queue_with_editor(self.cx.call.queue_id);
-            (changed, editor) =
-                (state.changed_records(id), self.cx.spec.may_write().then_some(&*own));
-        }
-        let (result, batch) = stored
-            .read_with_editor(editor, changed, read)
-            .map_err(|error| self.unreadable(error))?;
+        let result = stored.read(self.queue().and_then(|state| state.changed_records(id)), read);
+        self.finish_read(result)
+    }
+
+    /// Returns whether reads go through the cached records of the open collection. Only write
+    /// commands use them, so that readers do not evict the records that are about to change.
+    #[inline]
+    fn reads_for_update(&self) -> bool {
+        self.cx.spec.may_write() && self.cx.sees_uncommitted_writes()
+    }
+
+    /// Reports a failed read, or makes the reply wait for the batch that the read depends on.
+    #[inline]
+    fn finish_read<T>(
+        &mut self,
+        result: blocks::Result<(T, Option<BatchId>)>,
+    ) -> Result<T, CommandError> {
+        let (result, batch) = result.map_err(|error| self.unreadable(error))?;
         batch.inspect(|batch| self.cx.add_commit_dependency(*batch));
         Ok(result)
     }
@@ -224,7 +232,11 @@ impl<'s> Elements<'_, '_, 's> {
         let exists = read_without_containment(|caller| {
             let take =
                 &mut |value: &[u8]| taken = Some(caller.run_with_saved_state(|| take(value)));
-            self.in_blocks(|blocks| blocks.get(key, take))
+            if !self.reads_for_update() {
+                return self.in_blocks(|blocks| blocks.get(key, take));
+            }
+            let result = self.stored().get_for_update(self.cx.queue(), (self.id, key), take);
+            self.finish_read(result)
         })?;
         Ok(taken.filter(|_| exists))
     }

@@ -112,7 +112,7 @@ pub(crate) fn sweep_deleted_collections(
             keys.iter().for_each(|key| state.stage_element(key, None));
             // Invalidate the cached length, because restoring a backup may bring this collection
             // back.
-            state.invalidate_summary(*id);
+            state.close_collection(*id);
         }
     });
     CollectionSweepOutcome {

@@ -3,13 +3,12 @@
 use std::ops::Range;
 
 use aryavarth::RangeEnd;
+use aryavarth_types::blocks::BlockEdit;
 use aryavarth_types::elements::CollectionId;
 use aryavarth_write_path::{ChangedRecords, QueueState};
 
 use crate::Data;
-use crate::blocks::{
-    BlockEditor, BufferedElement, CommittedElements, ElementBuffer, ElementUpdate,
-};
+use crate::blocks::{BufferedElement, CommittedElements, ElementBuffer, ElementUpdate};
 use crate::bookkeeping::BookkeepingBatch;
 use crate::error::CommandError;
 
@@ -55,7 +54,7 @@ pub(super) fn remove(
         state.propose_now();
     }
     let committed = CommittedElements::latest(data.databases.elements_keyspace());
-    let mut edit = BlockEditor::default();
+    let mut edit = BlockEdit::default();
     let mut outcome = Ok(false);
     let batch = BookkeepingBatch::stage(data, state, |state| {
         let savepoint = state.savepoint();

@@ -176,7 +176,7 @@ enum Unfinished {
 
 impl Sweep {
     fn begin(data: &Data) -> Sweep {
-        clear_summaries_of_followed_shards(data);
+        close_collections_of_followed_shards(data);
         Sweep {
             from: Some(Bound::Unbounded),
             hash: None,
@@ -305,10 +305,10 @@ impl Sweep {
 }
 
 /// Frees the cached summaries of collections whose shards this node does not lead.
-fn clear_summaries_of_followed_shards(data: &Data) {
+fn close_collections_of_followed_shards(data: &Data) {
     for queue_id in data.write_queues.active_queue_ids() {
         if is_followed(data, queue_id) {
-            data.write_queues.get(queue_id).lock().clear_summaries();
+            data.write_queues.get(queue_id).lock().close_all_collections();
         }
     }
 }

@@ -46,7 +46,7 @@ pub(super) fn sweep_pending_entries(
     let Some(state) = lock_collection_queue(data, id) else { return Ok(None) };
     elements::remove(data, state, (id, &keys), |state| {
         // Invalidate the cached element count.
-        state.invalidate_summary(id);
+        state.close_collection(id);
         Ok(())
     })
 }

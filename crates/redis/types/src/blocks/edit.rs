@@ -14,7 +14,7 @@ use aryavarth::WriteBatch;
 
 use super::format::{self, Block, BlockItem};
 use super::pack::{self, separator_key};
-use super::{MAX_BLOCK_ITEM_LENGTH, block, block_capacity_for, is_hashed};
+use super::{MAX_BLOCK_ITEM_LENGTH, block, block_capacity_for, is_ordered_by_hash};
 
 /// Collects the records to write for one change to a block. Its buffers are reused across changes.
 ///
@@ -72,7 +72,9 @@ impl BlockEdit {
             return Some(());
         }
         let cut = match found {
-            Err(at) if !is_hashed(key) && (at == 0 || at == old.element_count()) => at.max(1),
+            Err(at) if !is_ordered_by_hash(key) && (at == 0 || at == old.element_count()) => {
+                at.max(1)
+            }
             _ => items.len() / 2,
         };
         let (left, right) = items.split_at(cut);

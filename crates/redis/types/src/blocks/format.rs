@@ -19,7 +19,7 @@ const WITH_INSERTION_ORDER: u8 = 0x80;
 const ZEROS: [u8; 0x3f] = [0; 0x3f];
 const HEADER: usize = 3;
 /// Binary search switches to a linear scan once no more than this many elements remain.
-const LINEAR: usize = 8;
+const LINEAR: usize = 12;
 const MAX_COUNT: usize = u8::MAX as usize;
 
 /// An element's position in insertion order, which is tracked only while its collection is
@@ -199,10 +199,8 @@ impl<'b> Block<'b> {
         let mut low = 0_usize;
         let mut high = self.element_count();
         let mut start = 0;
-        while low < high {
-            // Scan short ranges linearly, because a few comparisons are cheaper than summing the
-            // lengths of the skipped elements.
-            let number = if high - low <= LINEAR { low } else { low.midpoint(high) };
+        while high - low > LINEAR {
+            let number = low.midpoint(high);
             let at = start + self.bytes_of(low..number) + width;
             let [middle, value] = self.lengths[number].map(usize::from);
             match compare(&self.elements[at..at + middle], zeros, wanted) {
@@ -211,7 +209,26 @@ impl<'b> Block<'b> {
                 Ordering::Equal => return Ok(number),
             }
         }
-        Err(low)
+        // Scan short ranges linearly, because a few comparisons are cheaper than summing the
+        // lengths of the skipped elements.
+        for (number, &[middle, value]) in (low..).zip(&self.lengths[low..high]) {
+            let end = start + width + usize::from(middle);
+            match compare(&self.elements[start + width..end], zeros, wanted) {
+                Ordering::Less => start = end + usize::from(value),
+                Ordering::Greater => return Err(number),
+                Ordering::Equal => return Ok(number),
+            }
+        }
+        Err(high)
+    }
+
+    /// Returns whether the key suffix of the last element is greater than or equal to `suffix`.
+    #[inline]
+    pub fn has_element_at_or_after(&self, suffix: &[u8]) -> bool {
+        let lengths = &self.lengths[self.element_count() - 1..];
+        let bytes = self.shape.width + usize::from(lengths[0][0]) + usize::from(lengths[0][1]);
+        let elements = &self.elements[self.elements.len() - bytes..];
+        Block { shape: self.shape, lengths, elements }.rank(suffix) == 0
     }
 
     /// Returns the number of elements whose key suffix sorts before `suffix`.

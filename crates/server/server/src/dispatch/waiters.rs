@@ -149,6 +149,7 @@ impl RequestExecutor<'_> {
         {
             return;
         }
+        self.server.data.close_collections_unless_leading(self.access.lock_queue(queue_id));
         let suspended = self.access.suspend_request();
         let interrupted = self.begin_nested_timing();
         let begun = self.began;

@@ -108,8 +108,15 @@ impl ElementCursor {
             (None, _) => {}
         }
         let from = if self.end == ListEnd::Left { RangeEnd::Start } else { RangeEnd::End };
-        let has_more =
-            elements.in_blocks(|it| it.scan((&rest.start, &rest.end), from, *wanted, stretch))?;
+        let keys = (&rest.start[..], &rest.end[..]);
+        let has_more = if elements.reads_for_update() {
+            let stored = elements.stored();
+            let state = elements.cx.queue();
+            let result = stored.scan_for_update(state, (elements.id, keys), from, *wanted, stretch);
+            elements.finish_read(result)?
+        } else {
+            elements.in_blocks(|it| it.scan(keys, from, *wanted, stretch))?
+        };
         (self.next, *wanted) = (0, if has_more { MOST.min(GROWTH * stretch.len()) } else { 0 });
         elements.cx.work_budget().record_element_reads(stretch.len().max(1))
     }

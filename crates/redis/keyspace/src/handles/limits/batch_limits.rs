@@ -171,7 +171,6 @@ impl BatchLimits<'_, '_, '_> {
     /// Proposes the open batch to make room. The command must not have made any visible writes yet.
     pub fn make_room(&mut self) -> Result<(), BatchError> {
         self.cx.access.clear_rollback_point();
-        self.cx.access.editor.invalidate_cache();
         self.cx
             .access
             .with_queue_for_proposal(self.cx.call.queue_id, |state| state.flush_for_large_command())

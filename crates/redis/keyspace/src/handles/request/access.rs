@@ -4,12 +4,12 @@
 use aryavarth::{Keyspace, Reader, Snapshot, SpaceClaim, Term, UnixMillis};
 use aryavarth_base::containment::without_panic_containment;
 use aryavarth_topology::Database;
+use aryavarth_types::blocks::BlockEdit;
 use aryavarth_write_path::{QueueGuard, QueueId, QueueState, RequestSavepoint, WriteQueue};
 
 use super::attempt::NonBlockingAttempt;
 use super::context::CommandMode;
 use super::tally::RequestEventDeduplicator;
-use crate::blocks::BlockEditor;
 use crate::cluster::RecordsLock;
 use crate::error::CommandError;
 use crate::handles::changes::InProgressChange;
@@ -105,7 +105,7 @@ pub struct DataAccess<'s> {
     pub(in crate::handles) thread: ExecutionThread,
     /// Whether this thread's job keeps running after its client is killed.
     pub(in crate::handles) outlives_client: bool,
-    pub(in crate::handles) editor: BlockEditor,
+    pub(in crate::handles) editor: BlockEdit,
     /// Whether an element update has failed, leaving the command's writes incomplete.
     pub(in crate::handles) is_torn: bool,
     /// Measures the memory that the current command allocates.
@@ -162,7 +162,7 @@ impl<'s> DataAccess<'s> {
             element_reads: ElementReadCounter::UNLIMITED,
             thread: ExecutionThread::Worker,
             outlives_client: false,
-            editor: BlockEditor::default(),
+            editor: BlockEdit::default(),
             is_torn: false,
             memory: data.start_memory_meter(sender),
             refused_write: None,
@@ -228,7 +228,7 @@ impl<'s> DataAccess<'s> {
     pub(in crate::handles) fn lock_queue_with_editor(
         &mut self,
         queue_id: QueueId,
-    ) -> (&mut QueueState, &mut BlockEditor) {
+    ) -> (&mut QueueState, &mut BlockEdit) {
         (self.guard.lock_as_reader(queue_id, &mut self.reader), &mut self.editor)
     }
 

@@ -233,7 +233,6 @@ impl<'c, 's> Context<'c, 's> {
         spec: &'static CommandSpec,
         mode: CommandMode,
     ) -> Context<'c, 's> {
-        access.editor.invalidate_cache();
         Context { access, call, caller, spec, mode }
     }
 
@@ -244,7 +243,6 @@ impl<'c, 's> Context<'c, 's> {
     #[inline]
     pub fn begin_command(&mut self, args: Args<'_>) -> CommandResult {
         self.access.refused_write = None;
-        self.access.editor.invalidate_cache();
         self.access.memory.restart();
         match self.spec.may_write() && args.total_bytes() > MAX_SMALL_REQUEST_BYTES {
             true => self.charge_request(args),
@@ -452,7 +450,7 @@ impl<'c, 's> Context<'c, 's> {
         if let ReadSource::Leader(term) = self.access.source
             && !self.queue().is_ready_for_term(term)
         {
-            self.queue().clear_summaries();
+            self.queue().close_all_collections();
         }
         Ok(root)
     }

@@ -146,7 +146,6 @@ impl Context<'_, '_> {
         if written.is_err() {
             self.queue().roll_back(savepoint);
             self.call.depends = earlier;
-            self.access.editor.invalidate_cache();
         }
         self.queue().release_savepoint(savepoint);
         written

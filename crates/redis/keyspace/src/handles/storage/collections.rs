@@ -344,7 +344,7 @@ impl Collections<'_, '_, '_> {
     ) {
         let state = self.cx.queue();
         state.stage_element(&id.element_key(CollectionPart::Owner, &[]), None);
-        state.invalidate_summary(id);
+        state.close_collection(id);
         self.cx.remove_with_events(key, &[event, DEL]);
     }
 }

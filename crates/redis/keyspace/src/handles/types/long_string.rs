@@ -51,16 +51,30 @@ impl ChunkedString {
         if string.has_fragments() {
             string.length = string.read_fragments(cx)?.0.len();
         }
-        // Do not cache single-chunk strings, because many of them would evict the summaries of
-        // collections.
-        if cx.sees_uncommitted_writes() && last > 0 {
+        if string.is_cacheable(cx) {
             string.cache(cx)?;
         }
         Ok(string)
     }
 
+    /// Returns whether the write queue may cache facts about the string. Single-chunk strings are
+    /// excluded, because many of them would evict the open collections.
+    pub fn is_cacheable(self, cx: &Context<'_, '_>) -> bool {
+        cx.sees_uncommitted_writes() && self.last > 0
+    }
+
     fn cache(self, cx: &mut Context<'_, '_>) -> CommandResult {
         elements(cx, self.id).cache_end_positions(Some((self.last as u64, self.length as u64)))
+    }
+
+    /// Returns the HyperLogLog estimate that was cached since the string last changed, if any.
+    pub fn cached_cardinality(self, cx: &mut Context<'_, '_>) -> Result<Option<u64>, CommandError> {
+        Ok(elements(cx, self.id).summary()?.cardinality)
+    }
+
+    /// Caches a HyperLogLog estimate until the string changes.
+    pub fn cache_cardinality(self, cx: &mut Context<'_, '_>, estimate: u64) -> CommandResult {
+        elements(cx, self.id).update_summary(|summary| summary.cardinality = Some(estimate))
     }
 
     pub fn has_fragments(self) -> bool {

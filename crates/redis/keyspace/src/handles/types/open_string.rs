@@ -106,6 +106,11 @@ impl StringEditor {
         Ok(Content::Whole(bytes))
     }
 
+    /// Returns the stored chunks, or `None` if the string is a single record.
+    pub fn stored_chunks(&self) -> Option<ChunkedString> {
+        self.stored
+    }
+
     pub fn exists(&self) -> bool {
         self.stored_length.is_some()
     }
@@ -314,7 +319,7 @@ pub(in crate::handles) fn stage_chunks<'a>(
         state.stage_element(&id.element_key(part, &suffix), Some(value));
     }
     // Invalidate the cached summary, because the number of chunks may have changed.
-    state.invalidate_summary(id);
+    state.close_collection(id);
     let batch = state.open_batch_id();
     cx.add_commit_dependency(batch);
 }

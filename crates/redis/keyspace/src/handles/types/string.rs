@@ -439,6 +439,23 @@ impl StringAccessor<'_, '_, '_> {
         self.string.exists()
     }
 
+    /// Returns the estimate of the HyperLogLog in this string, which the command must not have
+    /// modified. If the string is stored in chunks, the result of `estimate` is cached in memory
+    /// until the next change.
+    pub fn cardinality_or_compute(
+        &mut self,
+        estimate: impl FnOnce(&mut Self) -> Result<u64, CommandError>,
+    ) -> Result<u64, CommandError> {
+        let chunks = self.string.stored_chunks().filter(|it| it.is_cacheable(self.cx));
+        let Some(chunks) = chunks else { return estimate(self) };
+        if let Some(cached) = chunks.cached_cardinality(self.cx)? {
+            return Ok(cached);
+        }
+        let computed = estimate(self)?;
+        chunks.cache_cardinality(self.cx, computed)?;
+        Ok(computed)
+    }
+
     /// Replaces the string by one that differs by a few inserted or removed bytes.
     pub fn replace_contents(&mut self, bytes: Vec<u8>) {
         self.string.replace_contents(bytes);

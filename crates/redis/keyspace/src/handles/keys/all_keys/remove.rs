@@ -52,7 +52,7 @@ pub fn clear_leader_shards(
         // No keys remain, so drop all collection elements in one step instead of leaving them to
         // the background sweep.
         for queue_id in write_queues.queue_ids() {
-            write_queues.get(queue_id).lock().clear_summaries();
+            write_queues.get(queue_id).lock().close_all_collections();
         }
         // Either call makes the removals durable, but `clear` writes a new manifest, which costs
         // two more syncs.
