@@ -21,6 +21,7 @@ import time
 from pathlib import Path
 
 from suite.connection import Connection, Failed, fail, request
+from suite.costs.instructions import WITHOUT_PRCTL
 from processes import ServerProcess, free_port, wait_for  # `suite` adds its folder to the path
 
 REQUESTS = 16_000
@@ -46,10 +47,6 @@ COMMANDS = [
 FIELDS = 1_000_000
 # With the number of lines of the reply after the first.
 LONG_COMMANDS = [("HGETALL hash", 4 * FIELDS), ("COPY hash copy REPLACE", 0)]
-# Valgrind passes PR_GET_AUXV on to the kernel, whose answer is wrong for the program. Without it, the program reads /proc.
-WITHOUT_PRCTL = "strace -D -o /dev/null -e trace=prctl -e inject=prctl:error=EINVAL".split()
-# After each slow command, a worker checks whether it has waited for the disk. Under valgrind, any number of commands are slow.
-WITHOUT_SLOW_COMMANDS = ["--toggle-collect=*ColdReads*look*", "--collect-atstart=yes"]
 
 
 @contextlib.contextmanager
@@ -76,7 +73,7 @@ def instructions(program, commands):
     """For each command, the worker's instructions per request."""
     with tempfile.TemporaryDirectory() as directory:
         valgrind = ["valgrind", "--tool=callgrind", "--separate-threads=yes", f"--callgrind-out-file={directory}/out"]
-        counted = [*WITHOUT_PRCTL, *valgrind, *WITHOUT_SLOW_COMMANDS, program, "--io-threads", "1"]
+        counted = [*WITHOUT_PRCTL, *valgrind, program, "--io-threads", "1"]
         with server(counted, directory) as (port, process):
             for command in commands:
                 subprocess.run(["callgrind_control", "--zero", str(process.pid)], check=True, capture_output=True)

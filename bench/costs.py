@@ -6,10 +6,10 @@ import sys
 
 from suite import tools
 from suite.connection import Failed
-from suite.costs import commands, heap, jobs
+from suite.costs import commands, heap, instructions, jobs
 from suite.workspace import Workspace, exit_on_signals
 
-PARTS = {"commands": commands, "jobs": jobs, "heap": heap}
+PARTS = {"commands": commands, "jobs": jobs, "heap": heap, "instructions": instructions}
 
 
 def measure(options):
@@ -30,7 +30,7 @@ if __name__ == "__main__":
     parser.add_argument("--only", default="", help="a regular expression for rows, such as '^hash 100 HGET' or 'BullMQ everysec'")
     parser.add_argument("--runs", type=int, default=3, help="of each row (3)")
     parser.add_argument("--seconds", type=float, default=0.2, help="of a run of `commands` (0.2)")
-    parser.add_argument("--quick", action="store_true", help="a fiftieth of the keys and jobs")
+    parser.add_argument("--quick", action="store_true", help="a fiftieth of the keys and jobs; `instructions` omits Redis")
     parser.add_argument("--dir", default=tools.TARGET / "bench", help="for the data (target/bench)")
     exit_on_signals()
     try:
