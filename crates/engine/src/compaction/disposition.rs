@@ -42,7 +42,7 @@ pub(super) enum RecordOrigin {
 }
 
 /// Tracks the origin of sequentially read records, based on the first record of each batch.
-#[derive(Debug, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct OriginTracker {
     current: RecordOrigin,
 }

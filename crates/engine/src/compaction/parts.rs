@@ -20,8 +20,8 @@
 //! - No part is removed while a reader borrows a value from the victim.
 //! - A file that has another hard link, for example from a backup, is never truncated.
 //! - A write batch may be split, because a sealed segment is synced and applied, so recovery keeps
-//!   the records before the new end. An entry or state of a replicated log is never separated from
-//!   its effects.
+//!   the records before the new end. This includes the entries of a replicated log, because no log
+//!   reads them from the victim again. A batch that begins with a state record is never split.
 
 use std::ops::Range;
 
@@ -43,6 +43,15 @@ use crate::record::{BatchPosition, RecordKind};
 const SPLIT_POINTS: u64 = 4096;
 /// Minimum number of bytes to process at a time when a segment is rewritten incrementally.
 const MIN_PART_BYTES: u64 = 4 << 10;
+
+/// An offset at which a segment can be truncated.
+#[derive(Clone, Copy, Debug)]
+struct SplitPoint {
+    offset: u64,
+    /// The state of a scan that has reached the offset. Without it, a part that starts within an
+    /// entry that was truncated from its replicated log would keep that entry's tombstones.
+    origins: OriginTracker,
+}
 
 impl CompactionWriter {
     /// Rewrites a segment like `rewrite`, but within the available disk space and without sorting
@@ -72,16 +81,16 @@ impl CompactionWriter {
     }
 
     fn rewrite_parts(&mut self, compactor: &Compactor, victim: &Segment) -> Result<Option<u64>> {
-        let Some(mut places) = split_offsets(compactor, victim)? else { return Ok(None) };
+        let Some(mut places) = split_points(compactor, victim)? else { return Ok(None) };
         let mut copied = 0;
         while let Some(last) = places.pop() {
             let end = victim.end();
             let space = space_for_a_part(compactor);
             let mut start = last;
-            while let Some(earlier) = places.pop_if(|place| end - *place <= space) {
+            while let Some(earlier) = places.pop_if(|place| end - place.offset <= space) {
                 start = earlier;
             }
-            copied += self.rewrite_part(compactor, victim, start..end)?;
+            copied += self.rewrite_part(compactor, victim, start.offset..end, start.origins)?;
         }
         Ok(Some(copied))
     }
@@ -91,6 +100,7 @@ impl CompactionWriter {
         compactor: &Compactor,
         victim: &Segment,
         part: Range<u64>,
+        mut origins: OriginTracker,
     ) -> Result<u64> {
         let floor = SegmentSurvey::of(&compactor.segments).oldest_creation_sequence();
         let holds = victim.total_value_holds();
@@ -106,7 +116,6 @@ impl CompactionWriter {
         let file = victim.file();
         let mut scanner =
             Scanner::new(victim, &*file, part.start.max(victim.data_start()), part.end);
-        let mut origins = OriginTracker::default();
         let mut copied = 0;
         let copied_tail = self.copied_tail.filter(|(segment, _)| *segment == victim.id);
         let copied_from = copied_tail.map_or(u64::MAX, |(_, offset)| offset);
@@ -165,11 +174,12 @@ fn space_for_a_part(compactor: &Compactor) -> u64 {
 
 /// Returns well-spaced offsets at which the victim can be split, in ascending order. Returns `None`
 /// if it contains corrupt data that may still be needed.
-fn split_offsets(compactor: &Compactor, victim: &Segment) -> Result<Option<Vec<u64>>> {
+fn split_points(compactor: &Compactor, victim: &Segment) -> Result<Option<Vec<SplitPoint>>> {
     let floor: Sequence = SegmentSurvey::of(&compactor.segments).oldest_creation_sequence();
     let file = victim.file();
     let mut scanner = Scanner::new(victim, &*file, victim.data_start(), victim.end());
-    let mut places = vec![HEADER_LENGTH];
+    let mut origins = OriginTracker::default();
+    let mut places = vec![SplitPoint { offset: HEADER_LENGTH, origins }];
     let distance = victim.end() / SPLIT_POINTS;
     // The kind of the first record in the current batch.
     let mut first = None;
@@ -177,14 +187,16 @@ fn split_offsets(compactor: &Compactor, victim: &Segment) -> Result<Option<Vec<u
         match scanner.step()? {
             ScannerStep::Record { offset, length, record } => {
                 let next = offset + length;
-                let is_apart = places.last().is_none_or(|last| next - last > distance);
+                let is_apart = places.last().is_none_or(|last| next - last.offset > distance);
                 let kind = *first.get_or_insert(record.kind);
-                let is_separable = matches!(kind, RecordKind::Set | RecordKind::Remove);
+                let is_separable =
+                    matches!(kind, RecordKind::Set | RecordKind::Remove | RecordKind::Entry);
+                origins.classify_next_record(&record);
                 if record.batch == BatchPosition::Ends {
                     first = None;
                 }
                 if (first.is_none() || is_separable) && is_apart && next < victim.end() {
-                    places.push(next);
+                    places.push(SplitPoint { offset: next, origins });
                 }
             }
             ScannerStep::End => return Ok(Some(places)),
@@ -200,8 +212,9 @@ fn split_offsets(compactor: &Compactor, victim: &Segment) -> Result<Option<Vec<u
                     return Ok(None);
                 }
                 scanner.seek(corruption.end);
-                // The corrupt data may have included the header of an entry.
-                first = Some(RecordKind::Entry);
+                origins.skip_corruption();
+                // The corrupt data may have included a state record.
+                first = Some(RecordKind::State);
             }
         }
     }
@@ -213,9 +226,80 @@ mod tests {
 
     use super::*;
     use crate::disk::Disk;
-    use crate::disk::sim::SimDisk;
-    use crate::options::Options;
+    use crate::disk::sim::{CrashPlan, SimDisk};
+    use crate::ids::{EntryId, EntryIndex, ShardId, Term};
+    use crate::options::{Maintenance, Options};
+    use crate::replicated::{NewEntry, Payload};
     use crate::store::KvStore;
+    use crate::store::write::batch::WriteBatch;
+
+    fn open_with_one_segment(disk: &SimDisk) -> KvStore {
+        let options =
+            Options::tiny_for_tests().segment_size(4 << 20).maintenance(Maintenance::Manual);
+        KvStore::open_with("/store", options.disk(Arc::new(disk.clone()))).unwrap()
+    }
+
+    /// Returns a full disk with three purged or truncated entries, each larger than the reserve.
+    /// The first writes 200 keys, the second would have removed all of them but was truncated, and
+    /// the third removes half of them.
+    fn full_of_large_entries() -> SimDisk {
+        let disk = SimDisk::new();
+        let store = open_with_one_segment(&disk);
+        let log = store.create_replica(ShardId(1)).unwrap();
+        let id = |term, index| EntryId { term: Term(term), index: EntryIndex(index) };
+        let append = |id, batch: &WriteBatch| {
+            log.append(&[NewEntry { id, payload: Payload::Effects(batch) }]).unwrap()
+        };
+        let mut batch = WriteBatch::new();
+        (0..200).for_each(|number| _ = batch.set([number; 800], ""));
+        append(id(1, 0), &batch);
+        log.apply(EntryIndex(0)).unwrap();
+        batch.clear();
+        (0..200).for_each(|number| _ = batch.remove([number; 800]));
+        append(id(1, 1), &batch);
+        log.truncate_after(Some(EntryIndex(0))).unwrap();
+        batch.truncate(100);
+        append(id(2, 1), &batch);
+        log.apply(EntryIndex(1)).unwrap();
+        // This only seals the segment, so that the purge writes its state to the next one.
+        store.compact().unwrap();
+        log.purge(id(2, 1)).unwrap();
+        store.close().unwrap();
+        let full = disk.crashed_image(CrashPlan::KillProcess);
+        full.fill();
+        full
+    }
+
+    #[test]
+    fn entries_larger_than_the_reserve_are_compacted_despite_crashes() {
+        let full = full_of_large_entries();
+        for call in (1..).step_by(23) {
+            let disk = full.crashed_image(CrashPlan::KillProcess);
+            let store = open_with_one_segment(&disk);
+            disk.crash_at(disk.calls() + call);
+            let compacted = store.compact();
+            let image = disk.crashed_image(CrashPlan::LoseUnsynced);
+            image.set_capacity(1 << 30);
+            // Every other recovery has no checkpoint, so that it replays all records.
+            if call % 2 == 0 {
+                let _ = image.remove("/store/segments/checkpoint".as_ref());
+            }
+            let recovered = open_with_one_segment(&image);
+            for number in 0..200 {
+                assert_eq!(
+                    recovered.contains([number; 800]).unwrap(),
+                    number >= 100,
+                    "key {number}, call {call}"
+                );
+            }
+            assert!(recovered.verify(|_| ()).unwrap().is_intact());
+            if !disk.is_crashed() {
+                compacted.unwrap();
+                assert!(store.stats().log_bytes < 200_000 && call > 100, "{call} calls");
+                break;
+            }
+        }
+    }
 
     #[test]
     fn a_hard_linked_segment_is_not_truncated() {

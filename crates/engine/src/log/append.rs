@@ -187,7 +187,8 @@ impl ActiveSegment {
         if end <= self.allocated && claim >= self.claim {
             return Ok(());
         }
-        let step = MAX_AHEAD.min(segments.size_limit() / 4);
+        let step =
+            MAX_AHEAD.min(segments.size_limit() / 4).min(segments.reserve.max_preallocation());
         let ahead = (2 * self.allocated).min(self.allocated + step);
         let ample = ahead.max(FIRST_ALLOCATION).max(end).min(capacity);
         let near = (end + RESERVED_AHEAD).min(capacity);

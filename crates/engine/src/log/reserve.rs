@@ -37,6 +37,8 @@
 //! such a value in its segment. As the only exception to the limit, removing such a value may use
 //! compaction's share.
 
+mod bulk_removal;
+
 use std::io::ErrorKind;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -111,6 +113,8 @@ pub enum SpaceClaim {
 pub struct ReserveQuotas {
     updates: u64,
     removes: u64,
+    /// Additional space for removals, which the application has [requested](bulk_removal).
+    bulk_removal: u64,
     compaction: u64,
     manifest: u64,
     /// The free space below which the disk counts as nearly full. This space is not itself
@@ -131,6 +135,7 @@ impl ReserveQuotas {
         ReserveQuotas {
             updates: part(64).min(MAX_FOR_UPDATES),
             removes: part(64).min(MAX_FOR_REMOVES),
+            bulk_removal: 0,
             // The space reserved for compaction may be less than one segment, in which case
             // segments are rewritten incrementally.
             compaction: part(16).min(segment_size.max(MIN_SHARE)),
@@ -151,11 +156,17 @@ impl ReserveQuotas {
         ReserveQuotas { garbage: self.garbage.saturating_add(self.unsettled), unsettled: 0, ..self }
     }
 
+    /// Returns these quotas with `bytes` of additional space for removals.
+    pub fn with_bulk_removal(self, bytes: u64) -> ReserveQuotas {
+        ReserveQuotas { bulk_removal: bytes, ..self }
+    }
+
     /// Returns the total size of the reserve in bytes, rounded up so that it rarely changes as the
     /// log grows.
     pub fn total(&self) -> u64 {
         let total = self.updates + self.removes + self.compaction + self.manifest;
-        total.next_multiple_of((total / 8).next_power_of_two().max(BLOCK)).min(CAPACITY)
+        let rounded = total.next_multiple_of((total / 8).next_power_of_two().max(BLOCK));
+        (rounded + self.bulk_removal).min(CAPACITY)
     }
 
     /// Returns the space that removals must always leave for compaction.
@@ -169,7 +180,9 @@ impl ReserveQuotas {
         let compaction = self.kept_for_compaction(spare);
         match claim {
             SpaceClaim::Growth => self.total(),
-            SpaceClaim::Update => self.manifest + self.compaction + self.removes,
+            SpaceClaim::Update => {
+                self.manifest + self.compaction + self.removes + self.bulk_removal
+            }
             SpaceClaim::Remainder => self.manifest + compaction.max(self.compaction / 2),
             SpaceClaim::Remove => self.manifest + compaction,
             SpaceClaim::Compaction => self.manifest,
@@ -312,6 +325,8 @@ pub struct DiskReserve {
     refused: AtomicU64,
     /// Whether the last check found that the store can grow by a tenth or more.
     is_ample: AtomicBool,
+    /// The number of bytes reserved for removals in addition to their ordinary share.
+    bulk_removal: AtomicU64,
 }
 
 impl DiskReserve {
@@ -325,6 +340,7 @@ impl DiskReserve {
             is_short: AtomicBool::new(false),
             refused: AtomicU64::new(0),
             is_ample: AtomicBool::new(true),
+            bulk_removal: AtomicU64::new(0),
         }
     }
 

@@ -309,6 +309,30 @@ impl KvStore {
         self.contents().segments.reserve.available_reserved_bytes(claim)
     }
 
+    /// Enlarges the disk reserve so that a removal that writes `bytes()` in one batch fits on a full
+    /// disk, as far as the free space allows. This replaces any earlier request.
+    ///
+    /// No extra space is reserved, and `bytes` is not called, while the volume has more than 1 GiB
+    /// to spare, or if the store [saves space](KvStore::set_aggressive_compaction). The caller
+    /// should therefore repeat the request periodically.
+    pub fn reserve_for_bulk_removal(&self, bytes: impl FnOnce() -> u64) {
+        const AMPLE_SPACE: u64 = 1 << 30;
+        let segments = &self.contents().segments;
+        let reserve = &segments.reserve;
+        let Ok(space) = self.space() else { return };
+        let is_needed = space.free.saturating_add(space.reserved) <= AMPLE_SPACE
+            && !self.core().compactor.saves_space.load(Ordering::Relaxed);
+        let bytes = if is_needed { bytes() } else { 0 };
+        if bytes == 0 && reserve.bulk_removal_bytes() == 0 {
+            return;
+        }
+        reserve.set_quotas(segments.shares(0));
+        if reserve.resize_for_bulk_removal(bytes) {
+            // If this fails, the reserve is completed before the log grows again.
+            let _ = segments.replenish_disk_reserve(0);
+        }
+    }
+
     /// Returns the disk space that writes can use. This is cheap enough to call before each write.
     pub fn available_space(&self) -> AvailableSpace {
         self.contents().segments.reserve.cached_available_space()

@@ -13,6 +13,7 @@
 //! | [`change`] | adds, replaces and removes an element |
 //! | [`scan`], [`element_buffer`] | copy the elements of a range |
 //! | [`ranks`] | counts elements, and selects them by rank or at random |
+//! | [`whole_records`] | lists the records of a range, so that they can be removed without being read |
 //!
 //! The store version may already include some of the uncommitted batches, but this never affects a
 //! result. A record that none of those batches changes holds the same elements in every version,
@@ -25,6 +26,7 @@ mod ranks;
 mod scan;
 #[cfg(test)]
 mod tests;
+mod whole_records;
 
 use std::cell::{Cell, RefCell};
 

@@ -29,6 +29,7 @@ use crate::eviction::size::DataSizeTracker;
 use crate::host::Host;
 use crate::memory::{ClientMemory, MemoryCharge, MemoryMeter};
 use crate::shutdown::Shutdown;
+use crate::trim_reserve::TrimReserve;
 use crate::write_lock::WriteLock;
 
 /// A server's dataset, together with its size limits and the write queues through which it is
@@ -63,6 +64,7 @@ pub struct Data {
     /// Number of times a medium-sized record was copied because its key was renamed or given a new
     /// deadline.
     pub(crate) copied_records: AtomicU32,
+    pub(crate) trim_reserve: TrimReserve,
 }
 
 thread_local! {
@@ -104,6 +106,7 @@ impl Data {
             lock_changes: AtomicU64::new(0),
             unchanged: Mutex::default(),
             copied_records: AtomicU32::new(0),
+            trim_reserve: TrimReserve::default(),
             changes,
         }
     }

@@ -152,6 +152,7 @@ impl Segments {
             self.typical_segment_size(),
         )
         .with_unsettled_bytes(unapplied)
+        .with_bulk_removal(self.reserve.bulk_removal_bytes())
     }
 
     fn try_to_create(

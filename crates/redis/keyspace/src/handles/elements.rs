@@ -23,6 +23,7 @@ pub(super) mod random;
 mod ranks;
 
 mod walk;
+mod whole_records;
 
 use aryavarth::UnixMillis;
 use aryavarth_base::containment::read_without_containment;

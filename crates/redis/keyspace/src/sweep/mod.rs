@@ -18,7 +18,8 @@
 //! log, so all replicas stay identical.
 //!
 //! The sweep also removes the expired fields of large hashes, and the pending entries of deleted
-//! consumer groups in large streams.
+//! consumer groups in large streams. Its thread keeps the space that is reserved for large trims up
+//! to date.
 
 pub(crate) mod deleted;
 mod elements;
@@ -39,9 +40,9 @@ use aryavarth_write_path::{BatchError, QueueId, QueueState};
 use parking_lot::MutexGuard;
 
 use self::deleted::{COLLECTIONS_AT_ONCE, RootStatus};
-use crate::Data;
 use crate::bookkeeping::BookkeepingBatch;
 use crate::error::CommandError;
+use crate::{Data, trim_reserve};
 
 /// Minimum time between two sweeps.
 const PAUSE: Duration = Duration::from_secs(1);
@@ -72,6 +73,7 @@ pub fn start(data: &Arc<Data>) -> std::io::Result<JoinHandle<()>> {
         while let Some(data) =
             Weak::upgrade(&data).filter(|data| !data.shutdown.wait_timeout(PAUSE))
         {
+            trim_reserve::update(&data);
             // Sweep immediately if the index or the in-memory files are full, because writes are
             // rejected until the garbage is gone.
             let is_full = data.is_index_full() || data.limit.is_in_memory_storage_full();
@@ -99,6 +101,7 @@ pub fn start(data: &Arc<Data>) -> std::io::Result<JoinHandle<()>> {
                 );
                 waited += clock::monotonic_now().saturating_sub(proposed);
                 batches += 1;
+                trim_reserve::update_if_outdated(&data);
             }
             // Records added during the sweep count as growth, because the sweep may have missed
             // them.
@@ -135,6 +138,7 @@ pub async fn run_simulated(data: Weak<Data>) {
     loop {
         tokio::time::sleep(PAUSE).await;
         let Some(data) = data.upgrade() else { return };
+        trim_reserve::update(&data);
         let mut sweep = Sweep::begin(&data);
         while let Some(BookkeepingBatch { batch, .. }) = sweep.remove_next(&data) {
             let outcomes = data.write_queues.get(batch.queue_id).batch_outcomes();

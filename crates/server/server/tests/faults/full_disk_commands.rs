@@ -326,6 +326,101 @@ fn trim_at_once(client: &mut Client) {
     }
 }
 
+/// A collection that fills the volume, and a command that removes a large part of it.
+struct PartialTrim {
+    /// The command that adds elements, and its arguments for the element with the number `{n}`.
+    add: (&'static str, &'static str),
+    /// The length of `{v}` in bytes.
+    padding: usize,
+    /// The number of elements that one command adds.
+    per_command: usize,
+    trim: &'static str,
+    removed_percent: i64,
+}
+
+/// The most expensive trims, for which neither the removals nor the remaining elements fit into the
+/// ordinary disk reserve.
+const PARTIAL_TRIMS: [PartialTrim; 5] = [
+    PartialTrim {
+        add: ("XADD key *", "{n} {v}"),
+        padding: 300,
+        per_command: 1,
+        trim: "XTRIM key MAXLEN {kept}",
+        removed_percent: 80,
+    },
+    PartialTrim {
+        add: ("RPUSH key", "{n}{v}"),
+        padding: 300,
+        per_command: 4,
+        trim: "LTRIM key -{kept} -1",
+        removed_percent: 80,
+    },
+    PartialTrim {
+        add: ("RPUSH key", "{n}{v}"),
+        padding: 60,
+        per_command: 20,
+        trim: "LTRIM key 1 {kept}",
+        removed_percent: 85,
+    },
+    PartialTrim {
+        add: ("ZADD key", "{n} {n}{v}"),
+        padding: 40,
+        per_command: 4,
+        trim: "ZREMRANGEBYRANK key {kept} -1",
+        removed_percent: 35,
+    },
+    PartialTrim {
+        add: ("ZADD key", "{n} {n}{v}"),
+        padding: 260,
+        per_command: 2,
+        trim: "ZREMRANGEBYRANK key {kept} -1",
+        removed_percent: 75,
+    },
+];
+
+impl PartialTrim {
+    fn check(&self, client: &mut Client) {
+        let (command, arguments) = self.add;
+        let arguments = arguments.replace("{v}", &"x".repeat(self.padding));
+        client.fill(0, |number| {
+            let numbers = number * self.per_command..(number + 1) * self.per_command;
+            let elements: Vec<_> =
+                numbers.map(|it| arguments.replace("{n}", &it.to_string())).collect();
+            format!("{command} {}", elements.join(" "))
+        });
+        let count = match text(&client.run("TYPE key")).as_str() {
+            "stream" => "XLEN key",
+            "list" => "LLEN key",
+            _ => "ZCARD key",
+        };
+        let kept = client.number(count) * (100 - self.removed_percent) / 100;
+        client.run("EXPIRE key 10000");
+        client.run(&self.trim.replace("{kept}", &kept.to_string()));
+        assert_eq!(client.number(count), kept, "{}", self.trim);
+        client.await_space();
+    }
+}
+
+/// Empties a stream whose pending entries, which outlive a trim, are too many to be copied.
+fn trim_with_many_pending_entries(client: &mut Client) {
+    let groups = ["group", "second", "third"];
+    for group in groups {
+        client.run(&format!("XGROUP CREATE key {group} 0 MKSTREAM"));
+    }
+    let value = "x".repeat(300);
+    for _ in 0..40 {
+        assert!(client.stores(&vec![format!("XADD key * field {value}"); 50]));
+        for group in groups {
+            client.run(&READ.replace("group", group));
+        }
+    }
+    client.fill(0, |_| format!("XADD key * field {value}"));
+    client.run_wrapped("XTRIM key MAXLEN 0", Wrapper::Transaction);
+    assert_eq!(client.number("XLEN key"), 0);
+    assert_eq!(items(client.run("XPENDING key third"))[0], Reply::Integer(2000));
+    client.await_space();
+}
+
 /// Checks that reading a stream without acknowledging is rejected before the pending entries, which
 /// are live data, use up the space reserved for deletes.
 fn read_without_acknowledging(client: &mut Client) {
@@ -442,6 +537,67 @@ fn a_collection_that_fills_a_single_server_is_drained() {
 #[test]
 fn a_collection_that_fills_a_single_server_is_trimmed_by_one_command() {
     on_single_server(Durability::Os, 2, trim_at_once);
+}
+
+#[test]
+fn a_large_part_of_a_collection_that_fills_a_single_server_is_trimmed() {
+    for trim in PARTIAL_TRIMS {
+        on_single_server(Durability::Os, 2, |client| trim.check(client));
+    }
+    on_single_server(Durability::Os, 3, trim_with_many_pending_entries);
+}
+
+#[test]
+#[ignore = "needs root"]
+fn a_large_part_of_a_collection_that_fills_a_replicated_server_is_trimmed() {
+    for trim in PARTIAL_TRIMS {
+        on_replicated_server(3, |client| trim.check(client));
+    }
+    on_replicated_server(4, trim_with_many_pending_entries);
+}
+
+#[test]
+fn the_space_for_a_large_trim_is_released_with_its_collection() {
+    on_single_server(Durability::Os, 2, |client| {
+        let value = "x".repeat(1000);
+        client.fill(0, |number| format!("ZADD key {number} {number}{value}"));
+        client.run("DEL key");
+        client.fill(1500, |number| format!("SET {number} {value}"));
+    });
+}
+
+#[test]
+fn the_deadline_of_a_large_string_changes_on_a_full_single_server() {
+    on_single_server(Durability::Os, 2, |client| {
+        client.run(&format!("SET key {}", "x".repeat(600_000)));
+        let value = "x".repeat(2000);
+        client.fill(0, |number| format!("SET {number} {value}"));
+        for line in ["EXPIRE key 10000", "EXPIRE key 20000", "PERSIST key"] {
+            assert_eq!(client.number(line), 1);
+        }
+    });
+}
+
+/// Trims remove whole blocks without reading them, including blocks that are not yet committed.
+#[test]
+fn a_long_trim_keeps_exactly_the_requested_items() {
+    on_single_server(Durability::Always, 16, |client| {
+        // Some of the items are too long to share a block.
+        let item = |number: usize| format!("{number}{}", "x".repeat(number * 37 % 290));
+        let mut model: Vec<_> = (0..5000).map(item).collect();
+        client.run(&format!("RPUSH key {}", model.join(" ")));
+        for (front, back) in [(2100, 0), (0, 128), (129, 301), (1, 500), (640, 2)] {
+            let added: Vec<_> = (front..front + 200).map(item).collect();
+            let push = format!("RPUSH key {}", added.join(" "));
+            let trim = format!("LTRIM key {front} -{}", back + 1);
+            assert!(client.stores(&[push, trim, "LPUSH key first".to_owned()]));
+            model.extend(added);
+            model.truncate(model.len() - back);
+            model.splice(..front, ["first".to_owned()]);
+            assert_eq!(client.number("LLEN key"), model.len() as i64);
+            assert!(items(client.run("LRANGE key 0 -1")).iter().map(text).eq(model.clone()));
+        }
+    });
 }
 
 #[test]

@@ -107,7 +107,7 @@ impl Elements<'_, '_, '_> {
 
     /// Marks the command as failed, so that its partial writes are rolled back when it finishes.
     #[cold]
-    pub(super) fn abort_command(&mut self, error: CommandError) -> CommandError {
+    pub(in crate::handles) fn abort_command(&mut self, error: CommandError) -> CommandError {
         (self.cx.access.refused_write, self.cx.access.is_torn) = (Some(error.clone()), true);
         error
     }

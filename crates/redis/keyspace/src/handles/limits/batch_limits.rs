@@ -16,7 +16,7 @@ const MAX_WRITTEN: u64 = MAX_BATCH_BYTES - (1 << 20);
 pub const MAX_BEFORE_LAST: u64 = MAX_SEGMENT_SIZE - (1 << 20);
 /// Maximum size of a batch in a cluster, in bytes: the longest allowed value plus room for earlier
 /// writes.
-const MAX_CLUSTERED: u64 = MAX_CLUSTERED_VALUE + (8 << 20);
+pub(crate) const MAX_CLUSTERED: u64 = MAX_CLUSTERED_VALUE + (8 << 20);
 /// Maximum overhead of a record in addition to its key and value, in bytes.
 pub const RECORD_OVERHEAD: u64 = 48;
 /// Maximum overhead of an element's record in addition to its name and value, in bytes.

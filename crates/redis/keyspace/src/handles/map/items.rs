@@ -26,7 +26,7 @@ use crate::error::{CommandError, CommandResult};
 use crate::handles::changes::{ChangeCommands, ChangeDescription};
 use crate::handles::collections::MALFORMED;
 use crate::handles::elements::Elements;
-use crate::handles::storage::remainder;
+use crate::handles::storage::remainder::{self, ElementSize};
 use crate::handles::write::Event;
 
 const NO_POSITION: CommandError =
@@ -355,25 +355,20 @@ impl CollectionMap<'_, List> {
             }
             Storage::Blocks(blocks, _) => blocks,
         };
-        let copy = |cx: &mut Context<'_, '_>, ranks, from| {
-            MapView::<List>::new(Source::Blocks(cx, blocks)).copy_range(ranks, from)
-        };
         let mut writes_remainder = kept.len() < length / 2;
         if writes_remainder && !kept.is_empty() && remainder::is_disk_space_low(cx.data()) {
             let middle = kept.start.midpoint(kept.end);
-            let size = copy(cx, middle..middle + 1, ListEnd::Left)?[0].value.len();
+            let size = ElementSize::unnamed(
+                blocks.copy_items(cx, middle..middle + 1, ListEnd::Left)?[0].value.len(),
+            );
             writes_remainder = remainder::is_rewrite_cheaper_than_delete(kept.len(), removed, size);
         }
         if !writes_remainder
-            && cx.batch_limits().has_room_for_elements(removed + 2, self.key.len())?
+            && blocks.remove_ends(cx, self.key, [0..kept.start, kept.end..length])?
         {
-            let front = copy(cx, 0..kept.start, ListEnd::Left)?;
-            let back = copy(cx, kept.end..length, ListEnd::Right)?;
-            // Remove the back first, because that leaves the ranks of the front unchanged.
-            blocks.remove_items(cx, &back)?;
-            return blocks.remove_items(cx, &front);
+            return Ok(());
         }
-        let items = copy(cx, kept, ListEnd::Left)?;
+        let items = blocks.copy_items(cx, kept, ListEnd::Left)?;
         self.storage = Storage::Packed(Packed::default());
         self.push(cx, ListEnd::Right, &items).map(drop)
     }
@@ -494,9 +489,70 @@ impl Blocks {
             let scattered = items.iter().map(|item| (&item.suffix[..], &item.value[..]));
             bytes += elements.estimate_block_bytes(CollectionPart::Items, scattered)?;
         }
-        let size = || items.iter().map(|item| item.value.len()).sum::<usize>() / items.len();
+        let size = || {
+            ElementSize::unnamed(
+                items.iter().map(|item| item.value.len()).sum::<usize>() / items.len(),
+            )
+        };
         Ok(cx.batch_limits().has_room_for_elements(items.len() + 2, bytes)?
             && !remainder::should_rewrite(cx.data(), kept, items.len(), size))
+    }
+
+    fn copy_items(
+        &self,
+        cx: &mut Context<'_, '_>,
+        ranks: Range<usize>,
+        from: ListEnd,
+    ) -> Result<Vec<ListItem>, CommandError> {
+        MapView::<List>::new(Source::Blocks(cx, self)).copy_range(ranks, from)
+    }
+
+    /// Removes the items in two ranges of ranks, one at each end of the list. Returns `false`
+    /// without changing anything if the removals do not fit into one batch.
+    fn remove_ends(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        key: &[u8],
+        [front, back]: [Range<usize>; 2],
+    ) -> Result<bool, CommandError> {
+        let mut elements = self.elements::<List>(cx);
+        let front_records = elements.find_whole_records(CollectionPart::Items, front.clone())?;
+        let back_records = elements.find_whole_records(CollectionPart::Items, back.clone())?;
+        let records = front_records.record_count() + back_records.record_count();
+        let front_rest = front.len() - front_records.element_count();
+        let back_rest = back.len() - back_records.element_count();
+        if !cx
+            .batch_limits()
+            .has_room_for_elements(records + front_rest + back_rest + 2, key.len())?
+        {
+            return Ok(false);
+        }
+        if records == 0 {
+            return self.remove_outermost(cx, front_rest, back_rest).map(|()| true);
+        }
+        let mut elements = self.elements::<List>(cx);
+        elements.remove_whole_records(&front_records)?;
+        elements.remove_whole_records(&back_records)?;
+        self.record_write(back.end - front_records.element_count() - back_records.element_count());
+        // Reading the remaining items can fail, and must not leave the trim half done.
+        self.remove_outermost(cx, front_rest, back_rest)
+            .map_err(|error| self.elements::<List>(cx).abort_command(error))?;
+        Ok(true)
+    }
+
+    /// Removes the first `front` and the last `back` items individually.
+    fn remove_outermost(
+        &mut self,
+        cx: &mut Context<'_, '_>,
+        front: usize,
+        back: usize,
+    ) -> CommandResult {
+        let length = self.len(&mut self.elements::<List>(cx))?;
+        let front = self.copy_items(cx, 0..front, ListEnd::Left)?;
+        let back = self.copy_items(cx, length - back..length, ListEnd::Right)?;
+        // Remove the back first, because that leaves the ranks of the front unchanged.
+        self.remove_items(cx, &back)?;
+        self.remove_items(cx, &front)
     }
 
     fn remove_items(&mut self, cx: &mut Context<'_, '_>, items: &[ListItem]) -> CommandResult {

@@ -74,8 +74,9 @@ impl Context<'_, '_> {
             cx.with_reserved_space_for_copy(is_large_single_record(&value), |cx| {
                 // Most keys get an expiration time only once, so a second change suggests that more
                 // will follow. Move the value into separate records, so that later changes do not
-                // have to copy it.
-                let value = if earlier.is_some() {
+                // have to copy it. Without space for that copy, leave the value where it is, so that
+                // the store can log only the new deadline.
+                let value = if earlier.is_some() && has_space_to_copy(cx, &value) {
                     cx.collections().move_to_element_records(key, value)?
                 } else {
                     value
@@ -279,6 +280,7 @@ impl Context<'_, '_> {
         id: CollectionId,
         event: impl Into<Option<Event>>,
     ) {
+        crate::trim_reserve::update_if_outdated(self.data());
         let mut notes = match self.has_notifications() {
             true => self.notes_of(key, event.into().as_slice()),
             false => Vec::new(),
@@ -367,6 +369,13 @@ impl Context<'_, '_> {
 /// Returns whether a value is a single record of at least several kilobytes.
 pub(in crate::handles) fn is_large_single_record(value: &Value) -> bool {
     value.bytes.len() >= elements::MIN_SPLIT_LENGTH
+}
+
+/// Returns whether a copy of `value` fits on the disk without using the reserve.
+fn has_space_to_copy(cx: &Context<'_, '_>, value: &Value) -> bool {
+    !is_large_single_record(value)
+        || cx.data().store.available_space().now(aryavarth::SpaceClaim::Growth) / 2
+            >= value.bytes.len() as u64
 }
 
 /// Stages the owner record that links a large collection to its key. The sweep uses it to detect

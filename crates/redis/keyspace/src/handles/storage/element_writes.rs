@@ -9,6 +9,7 @@ use aryavarth_types::elements::{CollectionId, CollectionPart};
 use aryavarth_types::types::Collection;
 use smallvec::SmallVec;
 
+use super::remainder::ElementSize;
 use crate::Context;
 use crate::blocks::ElementUpdate;
 use crate::error::{CommandError, CommandResult};
@@ -80,10 +81,12 @@ impl<'w> ElementWrites<'w> {
         removed.saturating_sub(added)
     }
 
-    /// Returns the mean size of the affected elements in bytes.
-    pub fn mean_element_size(&self) -> usize {
+    /// Returns the mean size of the affected elements.
+    pub(in crate::handles) fn mean_element_size(&self) -> ElementSize {
         let total: usize = self.writes.iter().map(|it| it.suffix.len() + it.value.len()).sum();
-        total / self.len().max(1)
+        let names: usize = self.writes.iter().map(|it| it.suffix.len()).sum();
+        let count = self.len().max(1);
+        ElementSize { total: total / count, name: names / count }
     }
 
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut ElementWrite<'w>> {

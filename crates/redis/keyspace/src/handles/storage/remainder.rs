@@ -6,7 +6,8 @@
 //!
 //! Either write must fit on the disk before any space is freed, so both strategies are needed. If a
 //! stream has filled the disk, `XTRIM key MAXLEN 0` works only by rewriting. If a list has just
-//! over a million items, `LTRIM key 0 999999` works only with tombstones.
+//! over a million items, `LTRIM key 0 999999` works only with tombstones. For trims between these
+//! extremes, the server [reserves](crate::trim_reserve) enough space for the cheaper strategy.
 
 use aryavarth_types::blocks;
 
@@ -21,6 +22,21 @@ pub(in crate::handles) const TOMBSTONE_BYTES: usize = 56;
 /// Approximate overhead of an element within a block, in bytes.
 const IN_BLOCK: usize = 8;
 
+/// The size of a typical element of a collection, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::handles) struct ElementSize {
+    pub total: usize,
+    /// The part of the total that is the element's name. If the element has a record of its own,
+    /// its tombstone repeats the name.
+    pub name: usize,
+}
+
+impl ElementSize {
+    pub fn unnamed(total: usize) -> ElementSize {
+        ElementSize { total, name: 0 }
+    }
+}
+
 /// Returns whether the free disk space might be too small for a copy of a collection.
 pub(in crate::handles) fn is_disk_space_low(data: &Data) -> bool {
     data.store.space().is_ok_and(|space| space.free / 2 < data.store.live_bytes())
@@ -33,7 +49,7 @@ pub(in crate::handles) fn should_rewrite(
     data: &Data,
     kept: usize,
     removed: usize,
-    size: impl FnOnce() -> usize,
+    size: impl FnOnce() -> ElementSize,
 ) -> bool {
     removed >= MIN_REMOVALS_FOR_REWRITE
         && is_disk_space_low(data)
@@ -45,12 +61,12 @@ pub(in crate::handles) fn should_rewrite(
 pub(in crate::handles) fn is_rewrite_cheaper_than_delete(
     kept: usize,
     removed: usize,
-    size: usize,
+    size: ElementSize,
 ) -> bool {
-    let in_record = match size {
-        ..=blocks::MAX_BLOCK_ITEM_LENGTH => blocks::MAX_BLOCK_LENGTH / (size + IN_BLOCK),
-        _ => 1,
+    let (in_record, name_in_key) = match size.total {
+        ..=blocks::MAX_BLOCK_ITEM_LENGTH => (blocks::MAX_BLOCK_LENGTH / (size.total + IN_BLOCK), 0),
+        _ => (1, size.name),
     };
     let tombstones = |elements: usize| elements.div_ceil(in_record) * TOMBSTONE_BYTES;
-    kept * (size + IN_BLOCK) + tombstones(kept) < tombstones(removed)
+    kept * (size.total + IN_BLOCK) + tombstones(kept) < tombstones(removed) + removed * name_in_key
 }

@@ -1,0 +1,92 @@
+//! Removes the bulk of a long range of elements with one tombstone for each record, without reading
+//! the elements. The caller removes the few elements at the edges of the range individually.
+//!
+//! ```text
+//!  blocks   a b c │ d e f │ g h i │ j k l
+//!  range        └───────────────────┘        two whole records, and the elements c and j
+//! ```
+
+use std::ops::Range;
+
+use aryavarth_types::elements::CollectionPart;
+
+use super::Elements;
+use crate::error::{CommandError, CommandResult};
+use crate::handles::batch_limits::{ELEMENT_OVERHEAD, MAX_BEFORE_LAST};
+
+/// Minimum number of elements for which searching for whole records is worthwhile.
+const MIN_ELEMENTS: usize = 128;
+/// Number of records that are listed between two checks of the command's memory and client.
+const RECORDS_PER_STEP: usize = 1024;
+/// Number of records at which the search stops, because no batch could hold more tombstones.
+const MAX_RECORDS: usize = (MAX_BEFORE_LAST / ELEMENT_OVERHEAD) as usize;
+
+/// Adjacent records that hold only elements which are to be removed.
+pub struct WholeRecords {
+    part: CollectionPart,
+    keys: Vec<Vec<u8>>,
+    elements: usize,
+}
+
+impl WholeRecords {
+    pub fn element_count(&self) -> usize {
+        self.elements
+    }
+
+    pub fn record_count(&self) -> usize {
+        self.keys.len()
+    }
+}
+
+impl Elements<'_, '_, '_> {
+    /// Finds records of `part` whose elements all have a rank in `ranks`, which must be within
+    /// bounds. The result need not include every such record, and is empty for a short range.
+    pub fn find_whole_records(
+        &mut self,
+        part: CollectionPart,
+        ranks: Range<usize>,
+    ) -> Result<WholeRecords, CommandError> {
+        let mut found = WholeRecords { part, keys: Vec::new(), elements: 0 };
+        if ranks.len() < MIN_ELEMENTS {
+            return Ok(found);
+        }
+        self.cx.work_budget().declare_element_reads(ranks.len() as u64)?;
+        let id = self.id;
+        let mut from = id.element_key(part, &self.key_suffix_at_rank(part, ranks.start)?);
+        let to = id.element_key(part, &self.key_suffix_at_rank(part, ranks.end - 1)?);
+        while found.keys.len() < MAX_RECORDS {
+            let mut records =
+                self.in_blocks(|it| it.record_keys((&from, &to), RECORDS_PER_STEP))?;
+            // A record is known to end within the range only if another one starts after it.
+            let Some((last, _)) = records.pop().filter(|_| !records.is_empty()) else { break };
+            self.cx.work_budget().record_element_reads(records.len())?;
+            from = last;
+            for (key, elements) in records {
+                found.keys.push(key);
+                found.elements += elements as usize;
+            }
+        }
+        Ok(found)
+    }
+
+    /// Removes `records`. No individual element may have been changed since they were found,
+    /// because that can merge or split blocks.
+    pub fn remove_whole_records(&mut self, records: &WholeRecords) -> CommandResult {
+        if records.keys.is_empty() {
+            return Ok(());
+        }
+        // Read the summary first, because one that is computed later would already be up to date.
+        let mut summary = self.summary()?;
+        self.cx.work_budget().mark_not_restartable();
+        let state = self.cx.access.lock_queue(self.cx.call.queue_id);
+        records.keys.iter().for_each(|key| state.stage_element(key, None));
+        if records.part == self.parts.main {
+            summary.count = summary.count.saturating_sub(records.elements as u64);
+        }
+        let batch = state.open_batch_id();
+        summary.batch = Some(batch);
+        state.cache_summary(self.id, summary);
+        self.cx.add_commit_dependency(batch);
+        Ok(())
+    }
+}
